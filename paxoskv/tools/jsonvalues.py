@@ -17,6 +17,7 @@ import base64
 import json
 import math
 import re
+import sys
 from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal, InvalidOperation
@@ -95,8 +96,8 @@ def from_base64(text: str) -> bytes:
 def exact_float(digits: str) -> float:
     """Parse a number with a fraction or an exponent. This is a ``parse_float`` for :mod:`json`.
 
-    Programs print a float either as briefly as possible or with 17 digits. So neither ``0.1`` nor
-    ``0.10000000000000001`` counts as rounded, but ``0.10000000000000000001`` does.
+    Programs print a float with up to 17 digits, and differ in the last of them. So neither ``0.1``
+    nor ``0.30000000000000005`` counts as rounded, but ``0.10000000000000000001`` does.
 
     Raises:
         ValueError: a float would round the number, or it is too large for one.
@@ -105,7 +106,9 @@ def exact_float(digits: str) -> float:
     if digits == repr(number):  # the usual case, which needs no slow comparison
         return number
     with suppress(InvalidOperation):  # the exponent is absurd
-        if Decimal(digits) in {Decimal(repr(number)), Decimal(f"{number:.17g}")}:
+        length = len(bytes(Decimal(digits).as_tuple().digits).rstrip(b"\0"))
+        is_normal = sys.float_info.min <= abs(number) < math.inf  # a smaller one has fewer digits
+        if length <= 17 and (is_normal or Decimal(digits) == Decimal(f"{number:.{length}g}")):
             return number
     raise ValueError("a float cannot hold one of the numbers; put it in double quotes, or round it")
 
@@ -128,6 +131,8 @@ def _from_tagged(tag: str, content: Any) -> Any:
         case "$bytes", str():
             with suppress(ValueError):
                 return from_base64(content)
+        case "$datetime", str() if re.search(r"[.,]\d{6}0*[1-9]", content):
+            raise ValueError("a $datetime holds only microseconds; round it, or store it as text")
         case "$datetime", str():
             with suppress(ValueError):
                 return datetime.fromisoformat(content)

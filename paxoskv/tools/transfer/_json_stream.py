@@ -25,6 +25,7 @@ _LONGEST_TOKEN: Final = 16  # if the buffer ends in a token, the error is at mos
 _SPACE: Final = re.compile("[ \t\n\ufeff]*")  # each of several joined files may have a BOM
 _UNDECODABLE: Final = re.compile("[\udc80-\udcff]")
 _LONG_INTEGER: Final = 'an integer has too many digits; write it as {"$int": "0x…"}, in hexadecimal'
+_TOO_LONG: Final = "no value is that large. From etcd, dump several longer prefixes into one file"
 
 
 class JsonObject(NamedTuple):
@@ -56,7 +57,7 @@ def read_objects(file: IO[bytes]) -> Iterator[JsonObject]:
         OSError: it cannot be read.
     """
     stream = _UnreadText(file)
-    if stream.peek() not in {"{", "[", ""}:
+    if stream.peek() not in {"{", "[", ""} and stream.is_binary:
         stream.refuse("JSON (decompress an export first; give a backup to `export --from`)")
     while stream.peek():
         if not stream.take("["):
@@ -85,6 +86,7 @@ class _UnreadText:
         self._at = 0  # the index in the text of the next character
         self._line = 1  # the line of that character
         self._append(start)
+        self.is_binary = "\0" in self._text
 
     def peek(self) -> str:
         """Skip white space, and return the next character; "": the file has ended."""
@@ -110,7 +112,7 @@ class _UnreadText:
     def read_object(self, *, in_array: bool) -> JsonObject:
         """Consume the next object."""
         if self.peek() != "{":
-            self.refuse("a JSON object")
+            self.refuse('a JSON object such as {"key":"a","val":1}')
         while True:
             try:
                 fields, end = self._parser.raw_decode(self._text, self._at)
@@ -136,7 +138,7 @@ class _UnreadText:
         is_open = error.msg.startswith("Unterminated string")
         if is_open or error.pos > len(text) - _LONGEST_TOKEN:
             if len(text) - self._at > MAX_OBJECT_LENGTH:
-                reason = f"it has more than {MAX_OBJECT_LENGTH} characters; no value is that large"
+                reason = f"it has more than {MAX_OBJECT_LENGTH} characters; {_TOO_LONG}"
                 raise LineError(self._line, reason)
             if self._read_more():
                 return

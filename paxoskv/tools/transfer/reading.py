@@ -10,6 +10,9 @@ numbers that a float would round. If a key occurs several times, the last one co
 In the output of ``consul kv export``, each ``value`` is base64 and becomes ``bytes``, and HTTP
 clients get the ``flags`` back. Keys of two namespaces or partitions are refused, because they would
 merge. So is a value without ``flags`` that looks like plain text.
+
+The output of ``etcdctl get -w json`` is one object with all keys. Its values become ``bytes`` too.
+A key with a lease is left out: it belongs to a running program, and the dump lacks its TTL.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ from .exporting import INCOMPLETE
 
 _FIELDS: Final = frozenset({"key", "ver", "val", "ttl"})
 _CONSUL_FIELDS: Final = frozenset({"key", "flags", "value", "namespace", "partition"})
+_ETCD_FIELDS: Final = frozenset({"header", "kvs", "more", "count"})
 
 
 class InputError(PaxosKVError):
@@ -46,13 +50,13 @@ def read_input(
     """Put the keys of an export into a table. Of several objects for one key, the last counts.
 
     Args:
-        file: the output of ``paxoskv export`` or of ``consul kv export``.
+        file: the output of ``paxoskv export``, ``consul kv export`` or ``etcdctl get -w json``.
         name: the name of the file in messages.
         table: receives each key with its encoded value.
         report: is called with each progress report.
 
     Returns:
-        Warnings about Consul's namespace and partition, which are not imported.
+        Warnings about what is not imported: Consul's namespace and partition, and etcd's leases.
 
     Raises:
         InputError: the file is invalid, or cannot be read.
@@ -64,17 +68,21 @@ def read_input(
         raise InputError(f"nothing was imported: {name}, {error}") from None
     except OSError as error:
         raise InputError(f"cannot read {name}: {error.strerror}") from None
+    if parser.leases:
+        parser.warnings.append(f"keys that have a lease are left out: {parser.leases}")
     return [f"{name}: {each}" for each in parser.warnings]
 
 
 def _entries(
     file: IO[bytes], parser: _Parser, report: Callable[[str], object]
 ) -> Iterator[BackupEntry]:
-    progress = ProgressTimer(monotonic)
-    for number, item in enumerate(read_objects(file), 1):
+    progress, number = ProgressTimer(monotonic), 0
+    for item in read_objects(file):
         try:
-            key, val, ttl = parser.parse(item)
-            yield check_key(key), number, leased(encode_value(val), check_ttl(ttl))
+            is_dump = "header" in item.fields and item.fields.keys() <= _ETCD_FIELDS
+            for key, val, ttl in parser.parse_dump(item) if is_dump else [parser.parse(item)]:
+                number += 1
+                yield check_key(key), number, leased(encode_value(val), check_ttl(ttl))
         except (TypeError, ValueError, TooLarge) as error:
             raise LineError(item.line, error) from None
         except RecursionError:
@@ -88,10 +96,12 @@ class _Parser:
 
     Attributes:
         warnings: see :func:`read_input`.
+        leases: how many keys of etcd were left out.
     """
 
     def __init__(self) -> None:
         self.warnings: list[str] = []
+        self.leases = 0
         self._scopes: dict[str, object] = {}  # the namespace and partition of the first object
 
     def parse(self, item: JsonObject) -> tuple[Any, Any, Any]:
@@ -111,6 +121,24 @@ class _Parser:
         if not gateway_keys.is_hidden(val):  # the output of `scan` still has the holders
             val = gateway_keys.without_holder(val)
         return fields["key"], val, fields.get("ttl")
+
+    def parse_dump(self, item: JsonObject) -> Iterator[tuple[str, bytes, None]]:
+        """Yield the same for each key of a dump of etcd, which omits every field that is empty."""
+        if item.fields.get("more"):
+            raise ValueError("the dump lacks some keys; run etcdctl get again, without --limit")
+        found = [dict(each) for each in item.fields.get("kvs", [])]
+        if len(found) > 1 and not any("value" in each for each in found):
+            raise ValueError('no key has a value; dump without --keys-only, or add "value":""')
+        for each in found:
+            if each.get("lease"):
+                self.leases += 1
+                continue
+            try:
+                key = from_base64(each.get("key", "")).decode()
+            except UnicodeDecodeError as error:
+                advice = "rename it in etcd, or dump prefixes that leave it out"
+                raise ValueError(f"the key {error.object!r:.200} is not UTF-8; {advice}") from None
+            yield key, from_base64(each.get("value", "")), None
 
     def _check_scope(self, item: JsonObject) -> None:
         """Keep the keys of two of Consul's namespaces or partitions from being merged."""

@@ -24,6 +24,7 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         "1.5": 1.5,
         "1.0": 1.0,
         "1e-3": 0.001,
+        "[0.30000000000000005, 4.9E-324, 2.500000000000000000000]": [0.1 + 0.2, 5e-324, 2.5],
         "0.00001": 0.00001,
         "[1.10, 1E3, 0.10000000000000001]": [1.1, 1000.0, 0.1],
         '"1.10"': "1.10",
@@ -70,6 +71,9 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         ('{"a": [1.5,\n{"b": 52817.00000000000000001}]}', "line 2: a float cannot hold"),
         ("[1e999]", "a float cannot hold"),
         ("[1e-999]", "a float cannot hold"),
+        ("[1.2345678e-320]", "a float cannot hold"),
+        ("[0.300000000000000052]", "a float cannot hold"),
+        ('{"$datetime": "2020-01-02T03:04:05.000000001Z"}', "only microseconds"),
         *[
             (text, "looks like JSON, but is invalid")
             for text in (

@@ -6,6 +6,7 @@ import gzip
 import io
 import json
 import tracemalloc
+from base64 import b64encode
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
@@ -244,3 +245,45 @@ def test_r12_memory_does_not_grow_with_an_array_or_an_endless_line(monkeypatch):
             tracemalloc.stop()
         assert len(table) == 400
     assert peak < len(items) / 3
+
+
+def dump(*kvs, **fields):
+    """Return a dump as ``etcdctl get -w json`` writes it, which leaves out what is empty."""
+    found = [
+        {"key": b64encode(key).decode(), "create_revision": 2, "mod_revision": 2, "version": 1}
+        | ({"value": b64encode(value).decode()} if value else {})
+        | ({"lease": lease} if lease else {})
+        for key, value, lease in kvs
+    ]
+    header = {"cluster_id": 2**64 - 1, "member_id": 1, "revision": 9, "raft_term": 2}
+    fields |= {"kvs": found, "count": len(found)} if found else {}
+    return json.dumps({"header": header, **fields}).encode() + b"\n"
+
+
+def test_dumps_of_etcd_give_bytes_and_leave_out_leases():
+    data = dump((b"\1", b"\0\xff", 0), (b"held", b"me", 7), ("é".encode(), b"", 0))
+    data += dump() + dump((b"empty", b"", 0)) + dump((b"\xff", b"me", 8))
+    assert read(data) == [Entry("\1", 0, b"\0\xff"), Entry("empty", 0, b""), Entry("é", 0, b"")]
+    with open_table() as table:
+        warnings = read_input(io.BytesIO(data), "FILE", table, print)
+    assert warnings == ["FILE: keys that have a lease are left out: 2"]
+
+
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (dump((b"a", b"1", 0), more=True), "without --limit"),
+        (dump((b"a", b"", 0), (b"b", b"", 0)), "without --keys-only"),
+        (dump((b"a\xff", b"1", 0)), r"the key b'a\\xff' is not UTF-8"),
+        (b"NAME=shop\n", '^(?!.*decompress).*such as {"key":"a","val":1}'),
+        (b"[database]\nport=1\n", 'such as {"key":"a","val":1}'),
+    ],
+)
+def test_a_partial_dump_and_other_text_are_refused(data, reason):
+    with pytest.raises(InputError, match=reason):
+        read(data)
+
+
+def test_a_time_may_have_nine_digits_if_nothing_is_lost():
+    (entry,) = read(b'{"key":"a","val":{"$datetime":"2020-01-02T00:00:00.000001000Z"}}')
+    assert entry.val == datetime(2020, 1, 2, microsecond=1, tzinfo=UTC)
