@@ -55,3 +55,12 @@ async def test_the_loop_of_the_manual_finds_all(autojump_clock, capsys):
             await kv._client.decide("set", key, 0, encode_value(val))
         await program["find"](kv)
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["'a/b'", "'d'"]
+
+
+@pytest.mark.parametrize("head", [b"\xa2", b"\xc0"], ids=["a key twice", "no datetime"])
+async def test_the_error_quotes_nothing_of_the_value(autojump_clock, head):
+    async with expiring() as (_, kv):
+        await kv._client.decide("set", "k", 0, head + 2 * (encode_value("secret" * 50_000) + b"\1"))
+        with pytest.raises(ProtocolError, match=ADVICE) as raised:
+            await kv.get("k")
+    assert "secret" not in str(raised.value)

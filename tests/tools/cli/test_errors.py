@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -232,3 +233,14 @@ def test_nothing_that_click_calls_private_or_deprecated_is_used() -> None:
         names |= {name for name, each in members if ":meta private:" in (each.__doc__ or "")}
     for file in Path(paxoskv.tools.cli.__file__).parent.glob("*.py"):
         assert not names & {*re.findall(r"(?:def |\.)(\w+)\(", file.read_text())}, file
+
+
+@pytest.mark.parametrize("words", ["gateway", "start blank --address 127.0.0.1:1"])
+def test_a_mistyped_host_to_listen_on_is_named(words, tmp_path, monkeypatch):
+    def unknown(*_):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    monkeypatch.chdir(tmp_path)
+    done = command(*words.split(), "--listen", "locahost:1", cluster=["127.0.0.1:1"])
+    assert (done.code, "cannot look up locahost: Name or" in done.error) == (2, True)
