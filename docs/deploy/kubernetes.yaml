@@ -180,7 +180,6 @@ spec:
               args:
                 - |
                   cd /backups
-                  find . -maxdepth 1 -name '.paxoskv-backup-*.partial' -mtime +0 -delete
                   prune() {
                       find . -maxdepth 1 -mtime +14 \( -name '*.backup' -o -name '*.backup.new-*' \
                           -o -name '*.backup.incomplete-*' \) | while read -r old; do

@@ -100,7 +100,7 @@ class BackupWriter:
     Attributes:
         lacks_keys: the caller sets this if keys may be missing. The file then has a mark that says
             so, and replaces no other.
-        may_have_halves: the caller sets this if some writes of a transaction may be missing.
+        may_lack_writes: the caller sets this if acknowledged writes may be missing.
         guarantee: what :meth:`finish` was given.
         path: where :func:`.writing` has put the finished file.
         why_kept: why :func:`.writing` has kept the earlier backup instead of replacing it, if so.
@@ -113,7 +113,7 @@ class BackupWriter:
         self._reset()
 
     def _reset(self) -> None:
-        self.lacks_keys = self.may_have_halves = False
+        self.lacks_keys = self.may_lack_writes = False
         self._hash = sha256()
         self._items: dict[str, list[object]] = {"entries": [], "uncertain": []}  # not written yet
         self._size = 0  # of these items

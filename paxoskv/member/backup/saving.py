@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
@@ -22,6 +23,10 @@ from .file import BackupError, BackupWriter, Guarantee, begins_like_backup
 from .table import TableError
 
 _MAX_NUMBER: Final = 20  # the highest N of FILE.new-N and FILE.incomplete-N
+
+_ABANDONED_AFTER: Final = 12 * 3600
+"""Seconds without a change after which a temporary file is taken for that of a killed run. Its lock
+cannot tell, because another machine may write to the same folder."""
 
 
 @contextmanager
@@ -88,20 +93,28 @@ def _only_writer(target: Path) -> Iterator[str]:
     """Keep other runs away from ``target``, and yield the prefix for its temporary file.
 
     Otherwise a run could replace a backup that has arrived after it compared the files. The lock
-    has a file of its own, because a user's ``flock`` may hold the target or its directory.
+    has a file of its own, because a user's ``flock`` may hold the target or its directory. On a
+    file system without locks, the run goes ahead, since that risk is smaller than having no backup.
     """
+    for old in target.parent.glob(".paxoskv-backup-*.partial"):  # a nightly name never recurs
+        with suppress(OSError):
+            if old.lstat().st_mtime < time.time() - _ABANDONED_AFTER:
+                old.unlink()
     prefix = f".paxoskv-backup-{sha256(os.fsencode(target.name)).hexdigest()[:16]}"
     lock = target.parent / f"{prefix}.partial"
     descriptor = os.open(lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     with open(descriptor, "wb"):  # noqa: PTH123 - a descriptor, not a path
-        is_locked = False
-        with suppress(BlockingIOError, FileNotFoundError):
+        try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            is_locked = os.path.samestat(os.fstat(descriptor), lock.stat())  # a holder deletes it
-        if not is_locked:
+            # A holder deletes the file when it ends.
+            is_taken = not os.path.samestat(os.fstat(descriptor), lock.stat())
+            leftovers = [*target.parent.glob(f"{prefix}-*.partial")]  # of a run that was killed
+        except OSError as error:
+            is_taken, leftovers = isinstance(error, BlockingIOError | FileNotFoundError), []
+        if is_taken:
             raise BackupError(f"another backup is writing {target}; try again when it has ended")
         try:
-            for leftover in target.parent.glob(f"{prefix}-*.partial"):  # of a run that was killed
+            for leftover in leftovers:
                 leftover.unlink()
             yield f"{prefix}-"
         finally:

@@ -118,7 +118,6 @@ class _Survivor(NamedTuple):
         is_empty: whether it shows no trace of any key.
         damage: what was unreadable.
         acceptor, epoch: the id of its acceptor, and the epoch in which that has stopped.
-        has_transactions: whether it shows a trace of any.
     """
 
     tops: Generator[_Top, None, None]
@@ -131,7 +130,6 @@ class _Survivor(NamedTuple):
     damage: Damage
     acceptor: AcceptorId
     epoch: Epoch
-    has_transactions: bool
 
 
 class _DamagedError(BackupError):
@@ -144,7 +142,8 @@ def back_up_directories(
     """Write the latest version of every key in these directories, without changing them.
 
     With ``skip_damaged``, this writes what is readable. It sets ``writer.lacks_keys`` if keys are
-    unreadable, or if no directory is known to have had all keys.
+    unreadable, or if no directory is known to have had all keys. It sets ``writer.may_lack_writes``
+    unless the directories are an intact quorum.
 
     Raises:
         BackupError: the directories belong to different clusters, or one is not a data directory,
@@ -186,8 +185,7 @@ def back_up_directories(
         filled = [each for each in survivors.values() if each.is_complete]
         complete = [each.damage for each in filled if not (each.is_empty and had_keys)]
         writer.lacks_keys |= report_gaps(damages, complete)
-        if any(each.has_transactions for each in survivors.values()):
-            writer.may_have_halves = has_old_copy or not _is_intact_quorum([*survivors.values()])
+        writer.may_lack_writes = has_old_copy or not _is_intact_quorum([*survivors.values()])
     return writer.finish(Guarantee.SURVIVORS)
 
 
@@ -356,10 +354,8 @@ def _extract(
             host = Host(directory.identity, disk)
             _warn_if_behind(host, directory.path, damage)
             is_empty = not host.ranges
-            has_transactions = host.has_intents
             for batch in _batches(host, damage):
                 is_empty = is_empty and all(ver == NO_TOP for _, ver, *_ in batch)
-                has_transactions |= any(name.endswith(RECORD) for name, *_ in batch)
                 pickle.dump(batch, file)
                 progress.advance(len(batch))
     except (DirectoryError, StoreError, OSError) as error:
@@ -387,7 +383,7 @@ def _extract(
     is_known = is_first or len(directory.identity.members) > 1 or FILLING not in damage.rows
     is_complete = is_known and host.is_filled and not host.membership.is_removed
     member = directory.identity.acceptor, host.membership.epoch
-    state = is_refused, host.ranges, is_complete, is_empty, damage, *member, has_transactions
+    state = is_refused, host.ranges, is_complete, is_empty, damage, *member
     return _Survivor(_load(tops, directory.path), history, attestations, *state)
 
 

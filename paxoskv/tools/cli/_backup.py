@@ -103,9 +103,9 @@ def backup(
     the backup is complete, so TMPDIR needs room for it.
 
     If the majority of the members is lost for good, stop the others and give each of their data
-    directories with --from. They are only read, so they may be read-only. Unless one is known to
-    have had all keys, the backup is incomplete, and the exit code is 6. So it is if the cluster has
-    transactions, because a minority may hold half of one.
+    directories with --from. They are only read, so they may be read-only. Unless they are an intact
+    majority, the backup may lack writes or hold half of a transaction: it is written, but the exit
+    code is 6. Unless one is known to have had all keys, it is also marked as incomplete.
     """
     check_one_source(client, "DIRECTORY", has_from=bool(directories))
     if directories:
@@ -148,11 +148,11 @@ def backup(
             f"was written to {where}. Keep the directories, and look for the missing keys in an "
             "earlier backup"
         )
-    if writer.may_have_halves:
+    if writer.may_lack_writes:
         raise BackupError(
-            "the rescue was written, but may hold half of a transaction, because these directories "
-            "are no intact majority. If you have further ones, give them too. Otherwise restore "
-            "it, and check the keys that your last transactions have written"
+            "the rescue was written, but may lack writes or hold half of a transaction, because "
+            "these directories are no intact majority. If you have further ones, give them too. "
+            "Otherwise restore it, and check the keys that were written last"
         )
 
 

@@ -44,6 +44,13 @@ def rescue(file, *directories, option=(OPTION,)):
     return command("backup", str(file), *[f"--from={each}" for each in directories], *option)
 
 
+def is_whole(done):
+    """Return whether a rescue has all keys, and has taken its name. It may be of a minority."""
+    is_minority = "no intact majority" in done.error
+    assert done.code in ({6} if is_minority else {0, 6})
+    return is_minority or not done.code
+
+
 def saved(file):
     return read(file.read_bytes()).latest
 

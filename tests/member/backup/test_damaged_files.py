@@ -16,7 +16,7 @@ from paxoskv.paxos.messages import FAST, Vote
 from tests.conftest import needs_rocksdict
 from tests.member.storage.conftest import engine
 
-from .damage import ALL, KEYS, flip, put, rescue, saved, small_journals, value
+from .damage import ALL, KEYS, flip, is_whole, put, rescue, saved, small_journals, value
 from .files import read
 from .survivors import chosen, deliver, fingerprint, new_directories
 
@@ -80,12 +80,12 @@ async def test_a_damaged_table_hides_no_other(tmp_path, how):
             table.unlink()
     before, file = fingerprint(a), tmp_path / "file"
     done = rescue(file, a)
-    assert (done.code, saved(file)) == (6, ALL | LAST)
+    assert (is_whole(done), saved(file)) == (False, ALL | LAST)
     assert "may be older or missing, or back after they were deleted" in done.error
     assert fingerprint(a) == before
     if how == "metadata":
         await deliver(b, put("z"))
-        assert (rescue(file, a, b).code, len(saved(file))) == (0, len(ALL) + 2)
+        assert (is_whole(rescue(file, a, b)), len(saved(file))) == (True, len(ALL) + 2)
 
 
 @only_rocksdb
@@ -99,7 +99,7 @@ async def test_the_manifest_may_have_lost_tables(tmp_path, is_readable):
         store.write(map(single, KEYS))
     manifest.write_bytes(earlier if is_readable else bytes(len(earlier)))
     os.truncate(a / "journal-1", (a / "journal-1").stat().st_size - 1)  # it proves nothing now
-    assert (rescue(tmp_path / "file", a).code, saved(tmp_path / "file")) == (6, ALL | LAST)
+    assert (is_whole(rescue(tmp_path / "file", a)), saved(tmp_path / "file")) == (False, ALL | LAST)
 
 
 @only_rocksdb
@@ -130,7 +130,7 @@ async def test_r9_a_repair_brings_no_key_back_where_the_store_is_readable(tmp_pa
     add_table(a, single("j/purged"))
     add_table(a, (records.summary_name("j/purged"), None), *map(single, KEYS))
     flip(a, value(KEYS[70])[:32])
-    assert rescue(tmp_path / "file", a).code == 6
+    assert not is_whole(rescue(tmp_path / "file", a))
     assert KEYS[0] in saved(tmp_path / "file")
     assert "j/purged" not in saved(tmp_path / "file")
 
@@ -157,7 +157,10 @@ async def test_an_sqlite_database_is_read_without_its_other_files(tmp_path, name
         store.flush()
         killed = shutil.copytree(a, tmp_path / "killed")
     truncate(killed / "store" / name)
-    assert (rescue(tmp_path / "file", killed).code, saved(tmp_path / "file")) == (6, ALL | LAST)
+    assert (is_whole(rescue(tmp_path / "file", killed)), saved(tmp_path / "file")) == (
+        False,
+        ALL | LAST,
+    )
 
 
 @only_rocksdb
@@ -176,4 +179,4 @@ async def test_the_journal_is_read_without_any_store(tmp_path):
     await deliver(a, put("last"))
     for file in a.glob("store/*"):
         file.unlink()
-    assert (rescue(tmp_path / "file", a).code, saved(tmp_path / "file")) == (6, LAST)
+    assert (is_whole(rescue(tmp_path / "file", a)), saved(tmp_path / "file")) == (False, LAST)

@@ -25,7 +25,7 @@ from tests.member.storage.conftest import engine
 from tests.tools.cli.documents import blocks
 from tests.tools.cli.shell import command
 
-from .damage import ALL, KEYS, OPTION, flip, put, rescue, saved, small_journals, value
+from .damage import ALL, KEYS, OPTION, flip, is_whole, put, rescue, saved, small_journals, value
 from .files import read
 from .survivors import ME, attest, deliver, fingerprint, new_directories, newcomers
 
@@ -54,7 +54,7 @@ async def test_each_key_comes_from_a_directory_that_can_read_it(tmp_path):
     assert (done.code, OPTION in done.error, file.exists()) == (6, True, False)
     done = rescue(file, a, b)
     assert saved(file) == ALL
-    assert (done.code, read(file.read_bytes()).summary.lacks_keys) == (0, False)
+    assert (is_whole(done), read(file.read_bytes()).summary.lacks_keys) == (True, False)
     assert done.error.count(f"other than {b} can read the live keys after 'key/") == 2
     assert fingerprint(tmp_path / "old") == before
 
@@ -63,7 +63,7 @@ async def test_a_rescue_that_lacks_keys_names_them_and_replaces_no_backup(tmp_pa
     a, _, _ = new_directories(tmp_path / "old")
     await store(a, *map(put, KEYS))
     file = tmp_path / "file"
-    assert rescue(file, a).code == 0
+    assert is_whole(rescue(file, a))
     earlier = file.read_bytes()
     flip(a, value(KEYS[70])[:32])
     for other in tmp_path / "file.incomplete-1", tmp_path / "file.incomplete-2":
@@ -77,7 +77,7 @@ async def test_a_rescue_that_lacks_keys_names_them_and_replaces_no_backup(tmp_pa
     assert f"no directory can read all live keys after {after!r}, before {before!r}" in done.error
     piped = rescue("-", a)
     assert (piped.code, read(piped.output).latest) == (6, saved(other))
-    assert (rescue(tmp_path / "new", a).code, saved(tmp_path / "new")) == (6, saved(other))
+    assert (is_whole(rescue(tmp_path / "new", a)), saved(tmp_path / "new")) == (False, saved(other))
 
 
 async def test_an_unreadable_value_gives_way_to_the_highest_readable_one(tmp_path):
@@ -87,11 +87,11 @@ async def test_an_unreadable_value_gives_way_to_the_highest_readable_one(tmp_pat
     flip(a, value("key", 2)[:32])
     flip(a, value("single")[:32])
     done = rescue(tmp_path / "alone", a)
-    assert (done.code, [*saved(tmp_path / "alone")]) == (6, ["key", "z"])
+    assert (is_whole(done), [*saved(tmp_path / "alone")]) == (False, ["key", "z"])
     assert read((tmp_path / "alone").read_bytes()).summary.lacks_keys
     assert f"'single' is unreadable in {a}; the backup lacks the key" in done.error
     done = rescue(tmp_path / "both", a, b)
-    assert (done.code, saved(tmp_path / "both")["key"]) == (0, (1, value("key", 1, 5000)))
+    assert (is_whole(done), saved(tmp_path / "both")["key"]) == (True, (1, value("key", 1, 5000)))
     assert f"'key' is unreadable in {a}; the backup has version 1" in done.error
 
 
@@ -140,10 +140,10 @@ async def test_a_deleted_key_stays_deleted_or_is_said_to_be_back(tmp_path, unrea
     await damaged(a, put("gone"), put("gone", 1, 0))
     file = tmp_path / "file"
     unreadable[:] = [records.register_name(records.registers_prefix("gone"), 1)]
-    assert (rescue(file, a, b).code, saved(file)["gone"]) == (0, (1, None))
+    assert (is_whole(rescue(file, a, b)), saved(file)["gone"]) == (True, (1, None))
     unreadable[:] = [records.summary_name("gone", dead=True)]
     done = rescue(other := tmp_path / "other", a, b)
-    assert (done.code, saved(other)["gone"]) == (0, (0, value("gone")))
+    assert (is_whole(done), saved(other)["gone"]) == (True, (0, value("gone")))
     assert "deleted keys from the first, to the last: they may have their values" in done.error
 
 
@@ -156,28 +156,32 @@ async def test_r9_an_unreadable_key_is_not_taken_for_purged(tmp_path, unreadable
     if is_in_journal:
         await deliver(a, Prepare(Instance("j/kept", 3), Ballot(1, ME)))
     unreadable[:] = [records.summary_name("j/kept")]
-    assert rescue(tmp_path / "file", a, b).code == 0
+    assert is_whole(rescue(tmp_path / "file", a, b))
     assert saved(tmp_path / "file")["j/kept"] == (0, value("j/kept"))
     assert "j/purged" not in saved(tmp_path / "file")
 
 
 @pytest.mark.parametrize(
-    ("row", "code", "said"),
+    ("row", "whole", "said"),
     [
-        (records.PURGING, 0, "deleted keys may have their values again"),
-        (records.MEMBERSHIP, 0, "cannot tell its members"),
-        (records.FILLING, 0, "may lack any key"),
-        (SEED, 6, "cannot read all of its journal"),
-        (records.OWNER, 0, ""),
-        (TOKEN_BASE, 0, ""),
+        (records.PURGING, True, "deleted keys may have their values again"),
+        (records.MEMBERSHIP, True, "cannot tell its members"),
+        (records.FILLING, True, "may lack any key"),
+        (SEED, False, "cannot read all of its journal"),
+        (records.OWNER, True, ""),
+        (TOKEN_BASE, True, ""),
     ],
 )
-async def test_the_rows_that_describe_a_member_may_be_lost(tmp_path, unreadable, row, code, said):
+async def test_the_rows_that_describe_a_member_may_be_lost(tmp_path, unreadable, row, whole, said):
     (a,) = init_cluster(tmp_path / "old", [Address("127.0.0.1", 1)], 12345)
     await damaged(a, put("key"))
     unreadable[:] = [row]
     done = rescue(tmp_path / "file", a)
-    assert (done.code, said in done.error, "key" in saved(tmp_path / "file")) == (code, True, True)
+    assert (is_whole(done), said in done.error, "key" in saved(tmp_path / "file")) == (
+        whole,
+        True,
+        True,
+    )
     assert (12345).to_bytes(2) in (tmp_path / "file").read_bytes()[:80]
 
 
@@ -187,10 +191,10 @@ async def test_only_a_first_member_is_filled_without_its_row(tmp_path, unreadabl
     (later, _), epoch = newcomers(first, 2)
     await deliver(later, then=epoch)
     unreadable[:] = rows
-    for path, code in (first, 0), (later, 6):
+    for path, whole in (first, True), (later, False):
         await damaged(path, put("key"))
         done = rescue("-", path)
-        assert (done.code, "key" in read(done.output).latest) == (code, True)
+        assert (is_whole(done), "key" in read(done.output).latest) == (whole, True)
 
 
 async def test_a_damaged_newcomer_is_no_part_of_a_majority(tmp_path, unreadable):
@@ -200,7 +204,7 @@ async def test_a_damaged_newcomer_is_no_part_of_a_majority(tmp_path, unreadable)
     await damaged(a, put("late"))
     unreadable[:] = [records.summary_name("late")]
     assert "may lack keys" in rescue("-", a, b, option=()).error
-    assert rescue("-", a, b).code == 6
+    assert not is_whole(rescue("-", a, b))
 
 
 @pytest.mark.parametrize("doubt", [None, "removed", records.FILLING, records.MEMBERSHIP])
@@ -217,7 +221,7 @@ async def test_a_directory_that_may_lack_any_key_does_not_make_up_for_a_gap(
         unreadable.append(doubt)
     done = rescue(tmp_path / "file", a, b)
     assert "late" not in saved(tmp_path / "file")
-    assert done.code == (6 if doubt else 0)
+    assert is_whole(done) == (not doubt)
     assert ("no directory can read all live keys after 'early'" in done.error) == bool(doubt)
 
 
@@ -232,10 +236,10 @@ async def test_the_records_around_a_damaged_one_are_replayed(tmp_path):
             await host.durable()
     flip(a, value("lost", 1)[:32], "journal-*")
     assert OPTION in rescue(tmp_path / "file", a, option=()).error
-    for directories, code, lost in ([a], 6, {}), ([a, b], 0, {"lost": 0}):
-        done = rescue(file := tmp_path / str(code), *directories)
+    for directories, whole, lost in ([a], False, {}), ([a, b], True, {"lost": 0}):
+        done = rescue(file := tmp_path / str(whole), *directories)
         versions = {key: ver for key, (ver, _) in saved(file).items()}
-        assert (done.code, versions) == (code, {"before": 1, "after": 0} | lost)
+        assert (is_whole(done), versions) == (whole, {"before": 1, "after": 0} | lost)
         assert f"{a} cannot read all of its journal" in done.error
 
 
@@ -247,8 +251,11 @@ async def test_whole_files_may_be_lost(tmp_path, lost):
     for path in a.glob(lost):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     assert OPTION in rescue(tmp_path / "file", a, b, option=()).error
-    assert (rescue(tmp_path / "file", a, b).code, [*saved(tmp_path / "file")]) == (0, ["key"])
-    assert rescue(tmp_path / "alone", a).code == 6
+    assert (is_whole(rescue(tmp_path / "file", a, b)), [*saved(tmp_path / "file")]) == (
+        True,
+        ["key"],
+    )
+    assert not is_whole(rescue(tmp_path / "alone", a))
 
 
 async def test_a_bad_sector_costs_only_its_keys(tmp_path, monkeypatch):
@@ -265,7 +272,7 @@ async def test_a_bad_sector_costs_only_its_keys(tmp_path, monkeypatch):
     monkeypatch.setattr(shutil, "copyfile", fail)
     monkeypatch.setattr(os, "pread", read_sector)
     assert OPTION in rescue(tmp_path / "file", a, option=()).error
-    assert rescue(tmp_path / "file", a).code == 6
+    assert not is_whole(rescue(tmp_path / "file", a))
     assert 110 < len(saved(tmp_path / "file")) < len(KEYS)
 
 
@@ -275,7 +282,7 @@ async def test_the_command_of_the_manual(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (printed,) = (each for each in blocks("docs/backup.md", "bash") if OPTION in each)
     _, *words = printed.replace("survivor", str(a)).split()
-    assert (command(*words).code, "key" in saved(tmp_path / words[1])) == (0, True)
+    assert (is_whole(command(*words)), "key" in saved(tmp_path / words[1])) == (True, True)
 
 
 def test_the_option_needs_directories(tmp_path):

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import signal
 import socket
 import subprocess
 import sys
+import time
 from stat import S_ISDIR
 
 import pytest
@@ -19,7 +21,7 @@ from paxoskv.sync import open_kv
 from tests.support.waiting import until
 from tests.tools.cli.shell import command
 
-from .damage import put, rescue, saved, small_journals
+from .damage import is_whole, put, rescue, saved, small_journals
 from .files import make
 from .survivors import deliver, new_directories
 
@@ -115,14 +117,15 @@ async def test_a_rescue_replaces_only_a_rescue_whose_versions_it_has(tmp_path, f
     behind, ahead, _ = new_directories(tmp_path / "old")
     await deliver(behind, put("a"))
     await deliver(ahead, put("a"), put("a", 1))
-    assert [rescue(file, each).code for each in (behind, ahead, ahead, behind)] == [0, 0, 0, 6]
+    wholes = [is_whole(rescue(file, each)) for each in (behind, ahead, ahead, behind)]
+    assert wholes == [True, True, True, False]
     assert [saved(each)["a"][0] for each in sorted(file.parent.iterdir())] == [1, 0]
     cluster = bytes.fromhex(command("inspect", str(file)).json[0]["cluster"])
     file.write_bytes(online := make(ITEMS, cluster=cluster))
     done = rescue(file, ahead)
     assert (done.code, "online backup" in done.error, file.read_bytes()) == (6, True, online)
     assert command("inspect", f"{file}.new-1", "--supersedes", str(file)).code == 1
-    assert rescue(file, ahead, option=("--force",)).code == 0
+    assert is_whole(rescue(file, ahead, option=("--force",)))
 
 
 @pytest.mark.processes
@@ -147,6 +150,25 @@ def save_empty_backup(file):
     with writing(file, lambda *_: None) as writer:
         writer.begin(bytes(16), 0)
         writer.finish(Guarantee.ACKNOWLEDGED)
+
+
+@pytest.mark.parametrize("has_locks", [True, False])
+def test_any_backup_deletes_what_a_run_has_left_long_ago(file, monkeypatch, has_locks):
+    def flock(*_):
+        raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
+
+    if not has_locks:
+        monkeypatch.setattr(fcntl, "flock", flock)
+    hours = {".paxoskv-backup-a.partial": 23, ".paxoskv-backup-a-1.partial": 23}
+    hours |= (kept := {".paxoskv-backup-b-1.partial": 11, "notes.partial": 23})
+    for name, age in hours.items():
+        (file.parent / name).touch()
+        os.utime(file.parent / name, (0, time.time() - age * 3600))
+    with writing(file, lambda *_: None) as running:
+        running.begin(bytes(16), 0)
+        running.finish(Guarantee.ACKNOWLEDGED)
+        save_empty_backup(file.with_name("other") if has_locks else file)
+    assert {each.name for each in file.parent.iterdir()} - {"other"} == {"file", *kept}
 
 
 def test_a_backup_is_on_disk_before_it_gets_its_name_and_the_name_afterwards(file, monkeypatch):

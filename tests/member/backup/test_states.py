@@ -12,7 +12,7 @@ from paxoskv.paxos.purging import Purge
 from tests.member.storage.conftest import engine
 from tests.tools.cli.shell import command
 
-from .damage import put, rescue, saved, small_journals
+from .damage import is_whole, put, rescue, saved, small_journals
 from .files import read
 from .survivors import deliver, fill, new_directories, newcomers
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("engine")]
 def is_complete(*directories):
     done = rescue("-", *directories, option=())
     lacks_keys = read(done.output).summary.lacks_keys
-    assert done.code == (6 if lacks_keys else 0)
+    assert is_whole(done) == (not lacks_keys)
     assert ("known to have had all keys" in done.error) == lacks_keys
     return not lacks_keys
 
@@ -66,8 +66,8 @@ async def test_an_empty_directory_counts_only_if_the_cluster_may_be_empty(tmp_pa
     (new,), _ = newcomers(used, 1)
     file = tmp_path / "file"
     await deliver(used, put("j/key"))
-    assert [rescue(file, each).code for each in (*unused, used)] == [0, 0, 0]
-    assert (rescue(file, *unused).code, [*saved(file)]) == (6, ["j/key"])
+    assert [is_whole(rescue(file, each)) for each in (*unused, used)] == [True] * 3
+    assert (is_whole(rescue(file, *unused)), [*saved(file)]) == (False, ["j/key"])
     assert not is_complete(unused[0], new)
     for path in used, unused[0]:
         (path / REFUSED_MARK).touch()

@@ -24,6 +24,7 @@ from paxoskv.paxos.purging import Freeze, Purge
 from tests.member.storage.format4 import unpack
 from tests.tools.cli.shell import command
 
+from .damage import is_whole
 from .files import read
 from .survivors import ME, attest, chosen, deliver, fingerprint, new_directories, proposal
 
@@ -121,7 +122,7 @@ def test_what_cannot_be_used_leaves_the_earlier_backup(tmp_path):
     for table in damaged.glob("store/*.s[sq]*"):  # .sst or .sqlite
         table.write_bytes(bytes(table.stat().st_size))
     file = tmp_path / "file"
-    assert back_up(file, a).code == 0
+    assert is_whole(back_up(file, a))
     earlier = file.read_bytes()
     with hold_directory(b):
         for directories, said in [
@@ -151,3 +152,11 @@ async def test_r9_an_old_or_frozen_directory_brings_no_purged_value_back(tmp_pat
         assert read(file.read_bytes()).latest == {"j/live": (0, b"b"), **left}
     (old / REFUSED_MARK).touch()
     assert "omits the purged key 'j/gone'" in back_up(tmp_path / "disputed", old, purged).error
+
+
+@pytest.mark.parametrize(("members", "given", "code"), [(3, 1, 6), (3, 2, 0), (1, 1, 0)])
+def test_a_rescue_from_a_minority_is_written_but_exits_with_6(tmp_path, members, given, code):
+    directories = new_directories(tmp_path / "old", members)[:given]
+    done = back_up(tmp_path / "file", *directories)
+    assert (done.code, "may lack writes" in done.error) == (code, bool(code))
+    assert command("inspect", str(tmp_path / "file")).code == 0

@@ -62,7 +62,8 @@ async def test_r10_a_majority_of_old_copies_is_refused_and_no_key_is_lost(tmp_pa
                 await run_command("serve", str(victim.directory))
 
         backup, (address,) = str(tmp_path / "backup"), free_addresses(1)
-        await run_command("backup", backup, *(f"--from={each.directory}" for each in acceptors))
+        with pytest.raises(RuntimeError, match=r"exited with 6: (?s:.*)may lack writes"):
+            await run_command("backup", backup, *(f"--from={each.directory}" for each in acceptors))
         await run_command("restore", backup, str(tmp_path / "new"), str(address))
         acceptors.append(await start_acceptor(tmp_path / "new" / "1"))
         async with open_kv([str(address)], timeout=30) as kv:
