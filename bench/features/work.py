@@ -46,6 +46,11 @@ async def _get_many(kv: KV, data: Data) -> int:
     return sum(entry.val["host"] == key for key, entry in (await kv.get_many(data.values)).items())
 
 
+async def _get_prefix(kv: KV, data: Data) -> int:
+    found = await kv.get_many(prefix=data.prefix)
+    return sum(entry.val["host"] == key for key, entry in found.items())
+
+
 async def _scan(kv: KV, data: Data) -> int:
     return sum([entry.val["host"] == entry.key async for entry in kv.scan(data.prefix)])
 
@@ -157,6 +162,7 @@ class Feature(NamedTuple):
 FEATURES: Final = {
     "get": Feature("call", "shared", _get),  # first, because the gateway keeps its cache
     "get_many": Feature("key", "shared", _get_many),
+    "get_many_prefix": Feature("key", "shared", _get_prefix),
     "scan": Feature("key", "shared", _scan),
     "keys": Feature("key", "shared", _keys),
     "mirror": Feature("key", "shared", _mirror),

@@ -18,7 +18,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import KV, LeaseLost, leases, open_kv
+from paxoskv import KV, LeaseLost, Put, Unavailable, leases, open_kv
 from paxoskv._base.rights import Rights
 from paxoskv._base.tasks import background_nursery
 from paxoskv.member.jobs.expiry import expire
@@ -157,13 +157,13 @@ async def transfers(site: Site) -> None:
 
 
 async def fenced_writes(site: Site) -> None:
-    update_fenced, holders = recipe("update_fenced"), []
+    holders = []
 
     async def sign(kv: KV, me: str) -> None:
         while True:
-            with suppress(LeaseLost):
+            with suppress(LeaseLost, Unavailable):
                 async with kv.lock("lock") as held:
-                    await update_fenced(kv, "names", held, lambda old: sorted({*(old or []), me}))
+                    await kv.transact([], lambda _: {f"names/{me}": Put(me)}, fence=held)
                     holders.append(held)
                 return
 
@@ -171,8 +171,8 @@ async def fenced_writes(site: Site) -> None:
     await trio.sleep(10 * WORK)  # so that a purge can forget the lock
     await sign(site.kv, "last")
     with pytest.raises(LeaseLost):
-        await update_fenced(site.kv, "names", holders[0], lambda _: "stale")
-    assert (await site.kv.get("names")).val["val"] == [*NAMES, "last"]
+        await site.kv.transact([], lambda _: {"names/stale": Put("stale")}, fence=holders[0])
+    assert [entry.val async for entry in site.kv.scan("names/")] == [*NAMES, "last"]
 
 
 async def readers_and_a_writer(site: Site) -> None:
@@ -287,7 +287,7 @@ SCENARIOS: dict[Scenario, list[str]] = {
     registry: ["register", "lookup"],
     settings: ["configure"],
     transfers: ["transfer"],
-    fenced_writes: ["update_fenced"],
+    fenced_writes: [],
     readers_and_a_writer: ["reading", "writing"],
     meetings: ["meet"],
     jobs: ["do_jobs"],
@@ -379,16 +379,10 @@ def fail(*_: object) -> NoReturn:
     raise TypeError("a bug in the work")
 
 
-async def fail_fenced(kv: KV) -> None:
-    async with kv.lock("lock") as held:
-        await recipe("update_fenced")(kv, "data", held, fail)
-
-
 FAILING: dict[str, Callable[[KV], Awaitable[object]]] = {
     "lead": lambda kv: recipe("lead")(kv, "me", fail),
     "observe": lambda kv: recipe("observe")(kv.namespaced("other/"), fail),
     "register": lambda kv: recipe("register")(kv, "mail", "me", fail),
-    "update_fenced": fail_fenced,
     "reading": lambda kv: recipe("reading")(kv, "rw", "me", fail),
     "writing": lambda kv: recipe("writing")(kv, "rw", fail),
     "do_jobs": lambda kv: recipe("do_jobs")(kv, "jobs/", fail),

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import count
@@ -18,7 +18,7 @@ import trio
 from trio.testing import MockClock
 
 from bench.harness.simulated import Clock
-from paxoskv import KV, open_kv
+from paxoskv import KV, Entry, Put, open_kv
 from tests.checkers.chaos.holder import Skew
 from tests.checkers.simulation.processes import HERE, Processes
 from tests.support.expiring import expiring
@@ -156,13 +156,16 @@ async def test_the_job_of_a_killed_worker_is_done_and_its_lock_is_no_job(
 
 
 async def test_a_killed_leader_has_a_successor_with_its_data(autojump_clock: MockClock) -> None:
-    lead, observe, update_fenced = map(recipe, ["lead", "observe", "update_fenced"])
+    lead, observe = recipe("lead"), recipe("observe")
     seen: list[str | None] = []
 
     async def stand(kv: KV, me: str) -> None:
+        def sign(read: Mapping[str, Entry]) -> dict[str, Put]:
+            return {"leaders": Put([*(read["leaders"].val if read else []), me])}
+
         async def work(_: int) -> None:
             async with kv.lock("data") as held:
-                await update_fenced(kv, "leaders", held, lambda old: [*(old or []), me])
+                await kv.transact(["leaders"], sign, fence=held)
                 await trio.sleep_forever()
 
         await lead(kv, me, work)
@@ -174,7 +177,7 @@ async def test_a_killed_leader_has_a_successor_with_its_data(autojump_clock: Moc
             await trio.sleep(EXPIRED)
             site.kill(seen[-1])
         assert sorted(site.killed) == candidates
-        assert (await site.kv.get("leaders")).val["val"] == [*filter(None, seen)]
+        assert (await site.kv.get("leaders")).val == [*filter(None, seen)]
 
 
 async def test_a_killed_instance_leaves_the_registry(autojump_clock: MockClock) -> None:
