@@ -52,7 +52,7 @@ from paxoskv.paxos.operation import (
 )
 from paxoskv.paxos.purging import PURGED
 
-from .many import BYTES_PER_LOOK_UP, Pass, is_worth_a_page, joined, look_up, read_pass
+from .many import BYTES_PER_LOOK_UP, Pass, is_worth_a_page, joined, read_keys, read_pass
 
 _Steps: TypeAlias = dict[str, list[Known] | None]
 """The versions of the keys that have changed between two passes; None: some are unknown."""
@@ -66,7 +66,9 @@ _TOO_BUSY: Final = "keys that are purged or compacted before it can check them f
 
 async def has_transactions(client: Client) -> bool:
     """Return whether any transaction may have written a key so far."""
-    return bool(client.newest_known(PAUSE) or (await look_up(client, [PAUSE]))[PAUSE])
+    if client.newest_known(PAUSE):
+        return True
+    return bool(await client.look_up("get", PAUSE, await client.begin(), waits=False))
 
 
 async def read_many(client: Client, keys: list[str], prefix: str | None, namespace: str) -> Pass:
@@ -118,18 +120,22 @@ async def _read_with_pause(
     cut = max(len(keys) - 1, 0) // MAX_COLUMN_KEYS * MAX_COLUMN_KEYS
     head, keys = [await read_pass(client, keys[:cut], None, namespace)] if cut else [], keys[cut:]
     valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE
-    if prefix is None and not is_worth_a_page(client, keys):
-        last = await look_up(client, [*keys, PAUSE])  # in this way, all share one round
-        if PAUSE not in keys:
-            del last[PAUSE]
+    rights = client.cluster.rights
+    # Only a client that may read all keys gets the pause in the same page as its own.
+    fits_page = len(keys) < MAX_COLUMN_KEYS and (rights is None or rights.may_read(""))
+    if prefix is None and PAUSE not in keys and (fits_page or not is_worth_a_page(client, keys)):
+        last = await read_keys(client, [*keys, PAUSE])
+        del last[PAUSE]
     else:
         read = partial(read_pass, client, keys, prefix, namespace)
         last, _ = await both(read, partial(has_transactions, client))
     found = joined([*head, last])
+    if found.is_of_one_moment:
+        return found, False
     values = (each[VALUE] for each in found.values() if each)
     if client.newest_known(PAUSE) or any(value[0] == INTENT for value in values if value):
         return found, True
-    is_late = leases.now() > valid_until and not found.is_of_one_moment
+    is_late = leases.now() > valid_until
     return found, is_late and await has_transactions(client)
 
 
