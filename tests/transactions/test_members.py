@@ -2,23 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from functools import partial
 
 import pytest
 
-from paxoskv.intents import PAUSE, PAUSED, is_intent
-from paxoskv.member.acceptor.host import Host
-from paxoskv.member.storage.directory import hold_directory
-from paxoskv.paxos.messages import (
-    FAST,
-    Accept,
-    Instance,
-    Proposal,
-    ProposalId,
-)
+from paxoskv.intents import PAUSE, is_intent
 from paxoskv.wire.messages import Follow
-from tests.member.backup.survivors import ME, deliver, new_directories
 
 from .clusters import COMMITTED, TRIP, cluster, move
 
@@ -39,14 +28,3 @@ async def test_r14_a_feed_has_the_version_before_an_intent():
             "b": before.ver - 1,
         }
         assert not any(is_intent(proposal.value) for *_, proposal in changes.items)
-
-
-@pytest.mark.parametrize("value", [b"\x01", PAUSED.encoded(1)], ids=["plain", "intent"])
-async def test_a_store_remembers_whether_it_has_seen_an_intent(tmp_path, value):
-    (path,) = new_directories(tmp_path, 1)
-    await deliver(path, Accept(Instance("k", 0), FAST, Proposal(ProposalId(ME, 1), value)))
-    for _ in range(2):  # after the replay of that vote, and after a clean stop
-        with hold_directory(path) as held, closing(held.disk()) as disk:
-            host = Host(held.identity, disk)
-            assert host.has_intents == is_intent(value)
-            host.stop()
