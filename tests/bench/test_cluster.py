@@ -486,7 +486,7 @@ async def test_a_member_that_returns_with_an_old_disk_is_caught(
 ) -> None:
     """The member that has been down cannot notice it, and later versions cover the lost ones.
 
-    The old copy would refuse the duel's clients, unless it ignores their points as 0.15.0 does.
+    The old copy would refuse the duel's clients, unless it ignores their points.
     """
     (tmp_path / "sitecustomize.py").write_text(
         "from paxoskv.member.storage.history import History\nHistory.has_told = lambda *_: True\n"

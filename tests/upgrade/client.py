@@ -73,11 +73,10 @@ class Client:
             counter = 1 if entry is None else entry.val + 1
             await kv.put(COUNTER, counter)  # only the lock keeps this from losing an increment
             self.increments += 1
-        if hasattr(kv, "semaphore"):  # from 0.4.0 on, whose clients ignore the waiting list
-            async with kv.semaphore("semaphore", 1, ttl=TIMEOUT):
-                await kv.put("permit holder", self._prefix)
-                await trio.sleep(0.02)
-                assert (await kv.get("permit holder")).val == self._prefix, "two holders"
+        async with kv.semaphore("semaphore", 1, ttl=TIMEOUT):
+            await kv.put("permit holder", self._prefix)
+            await trio.sleep(0.02)
+            assert (await kv.get("permit holder")).val == self._prefix, "two holders"
         scanned = {entry.key: entry.val async for entry in kv.scan(self._prefix)}
         assert scanned == self.live, f"a scan differs in {scanned.items() ^ self.live.items()}"
         with trio.fail_after(TIMEOUT):
@@ -95,7 +94,7 @@ async def main(name: str, *addresses: str) -> None:
             stopping.set()
 
     context = None
-    if ca := os.environ.get("PAXOSKV_CA"):  # the open_kv of earlier releases reads no variables
+    if ca := os.environ.get("PAXOSKV_CA"):  # with addresses, open_kv reads no variables
         context = ssl.create_default_context(cafile=ca)
         context.load_cert_chain(os.environ["PAXOSKV_CERT"], os.environ["PAXOSKV_KEY"])
 

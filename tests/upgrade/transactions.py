@@ -1,81 +1,147 @@
-"""Transactions wait for the end of the upgrade, and are then safe from old clients (R14)."""
+"""Tellers of both releases move money during an upgrade and the way back, and are killed (R14).
+
+This process is the auditor: its ``get_many`` must always show the whole sum. A client of the
+previous release reads the same accounts, whose prefix is purged again and again.
+"""
 
 from __future__ import annotations
 
+import json
+import signal
+from itertools import cycle
 from pathlib import Path
 
 import trio
 
 from bench.harness.cluster import LISTENING, free_addresses
-from paxoskv import ProtocolError, Put, open_kv
+from paxoskv import KV, open_kv
 
+from .observer import unknown_keys
 from .processes import TIMEOUT, Processes
+from .teller import ACCOUNTS, BANK
 
 MEMBERS = "1", "2", "3"
 
-CALLS = 100
-"""How many moves and how many deposits take place side by side, at least."""
+BALANCE = 100
 
+CALLS = 10
+"""How many transfers each teller, and how many rounds each reader, completes in each state."""
 
-def move(seen):
-    return {"bank/a": Put(seen["bank/a"].val - 1), "bank/b": Put(seen["bank/b"].val + 1)}
+KEEP = "--keep=1000"
+"""``get_many`` cannot tell an intent of 0.16.0 from a plain write once that version is dropped."""
+
+RECOVERED = "for a transaction whose client was too late"
 
 
 class Transactions(Processes):
-    """An upgrade that ends with the first transaction."""
-
-    async def serve(self, member: str, release: str) -> None:
-        """Start a member, and wait until it listens."""
-        await self.start(member, release, "-m", "paxoskv", "serve", self._scratch / "data" / member)
-        await self.until(lambda: LISTENING in self.output(member))
+    """A bank whose members are replaced by the other release, one at a time."""
 
     async def run(self) -> None:
-        """Upgrade the members, move money beside an old client, and try to go back."""
-        addresses = [*map(str, free_addresses(3))]
-        await self.command("old", "init", self._scratch / "data", *addresses)
+        """Upgrade the members and take them back, and check the accounts."""
+        self._addresses = [*map(str, free_addresses(3))]
+        self._audits = self._recovered = 0
+        await self.command("old", "init", self._scratch / "data", *self._addresses)
         for member in MEMBERS:
-            await self.serve(member, "old")
+            await self._serve(member, "old")
+        async with open_kv(self._addresses, timeout=TIMEOUT) as kv:
+            for key in ACCOUNTS:
+                await kv.put(key, BALANCE)
+            for release in self._pythons:
+                await kv.put(f"{release} teller", 0)
+                await self._start_teller(release)
+            await self.start("observer", "old", _program("observer"), *self._addresses)
+            # The first transaction of 0.16.0 makes no pause, so a reader could miss it.
+            await self.until(lambda: bool(self.output("old teller")))
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._audit, kv)
+                await self._replace_members(kv)
+                await self._kill_until_recovered(kv)
+                for release in self._pythons:
+                    await self._kill_teller(release)
+                    await self._check_teller(kv, release)
+                await self.finish("observer")
+                nursery.cancel_scope.cancel()
+            balances = {key: each.val for key, each in (await kv.get_many(ACCOUNTS)).items()}
+        assert json.loads(self.output("observer").splitlines()[-1]) == balances
+        assert sum(balances.values()) == BALANCE * len(ACCOUNTS), balances
         for member in MEMBERS:
-            async with open_kv(addresses, timeout=TIMEOUT) as kv:
-                await kv.put("bank/a", 0)
-                await kv.put("bank/b", 0)
-                try:
-                    await kv.transact([], move)
-                except ProtocolError as error:
-                    said = str(error)
-                else:
-                    said = "it has succeeded"
-                assert "must be upgraded first" in said, said
-            await self.finish(member)
-            await self.serve(member, "new")
-        await self.move_beside_deposits(addresses)
-        backup, cluster = self._scratch / "backup", f"--cluster={','.join(addresses)}"
-        await self.command("old", "backup", backup, cluster, codes=[4, 6])
-        assert not backup.exists()
-        for member in MEMBERS:
-            assert "Traceback" not in self.output(member), self.output(member)
-            await self.finish(member)
-            said = await self.command("old", "serve", self._scratch / "data" / member, codes=[6])
-            assert "was made by another release" in said, said
-        print("after a transaction, the old release makes no backup and opens no directory")
+            await self._stop(member, signal.SIGTERM)
+        print(f"{self._audits} audits show the whole sum, beside {self._recovered} dead intents")
 
-    async def move_beside_deposits(self, addresses: list[str]) -> None:
-        """Require that an old client's calls are right, or raise an error and write nothing."""
-        name, moves = "depositor", 0
-        await self.start(name, "old", Path(__file__).with_name("depositor.py"), *addresses)
-        await self.until(lambda: bool(self.output(name)))
-        async with open_kv(addresses, timeout=TIMEOUT) as kv:
-            with trio.fail_after(TIMEOUT):
-                while moves < CALLS or self.output(name).count("\n") < CALLS:
-                    await kv.transact([], move)
-                    moves += 1
-                    await trio.sleep(0.02)  # or the old client might meet an intent every time
-            await self.finish(name)
-            found = {
-                key: each.val for key, each in (await kv.get_many(["bank/a", "bank/b"])).items()
-            }
-        deposits, errors = map(int, self.output(name).splitlines()[-1].split())
-        assert found == {"bank/a": deposits - moves, "bank/b": moves}, (found, deposits, moves)
-        print(
-            f"beside {moves} transactions, an old client has {deposits} deposits, {errors} errors"
-        )
+    async def _replace_members(self, kv: KV) -> None:
+        """Go through each mix of releases twice. A teller and a member die at nearly one time."""
+        victims = cycle(self._pythons)
+        await self._work(kv, "all members run the old release")
+        for release in "new", "old":
+            for member in MEMBERS:
+                await self._kill_teller(victim := next(victims))
+                # One is killed, so that the other release replays a journal with intents.
+                await self._stop(member, signal.SIGKILL if member == "2" else signal.SIGTERM)
+                await self._check_teller(kv, victim)
+                await self._start_teller(victim)
+                await self._serve(member, release)
+                await self._work(kv, f"member {member} runs the {release} release")
+
+    async def _kill_until_recovered(self, kv: KV) -> None:
+        """Kill further tellers if, by chance, none has died while it held an intent."""
+        with trio.fail_after(TIMEOUT):
+            while not (self._recovered or any(RECOVERED in self.output(each) for each in MEMBERS)):
+                await self._kill_teller("new")
+                await self._check_teller(kv, "new")
+                await self._start_teller("new")
+                await self.until(lambda: bool(self.output("new teller")))
+
+    async def _serve(self, member: str, release: str) -> None:
+        directory = self._scratch / "data" / member
+        await self.start(member, release, "-m", "paxoskv", "serve", directory, KEEP)
+        await self.until(lambda: LISTENING in self.output(member))
+
+    async def _stop(self, member: str, send: signal.Signals) -> None:
+        await self.finish(member, send)
+        log = self.output(member)
+        assert "Traceback" not in log, log
+        assert "closed the connection from" not in log, log  # as for a request that it cannot read
+        self._recovered += log.count(RECOVERED)
+
+    async def _start_teller(self, release: str) -> None:
+        name = f"{release} teller"
+        await self.start(name, release, _program("teller"), name, *self._addresses)
+
+    async def _kill_teller(self, release: str) -> None:
+        name = f"{release} teller"
+        assert self.running[name].poll() is None, f"{name} has ended:\n{self.output(name)}"
+        await self.finish(name, signal.SIGKILL)
+
+    async def _check_teller(self, kv: KV, release: str) -> None:
+        """Each transfer of a dead teller must count once, and the unfinished one at most once."""
+        name = f"{release} teller"
+        counts = [*map(int, self.output(name).split())]
+        assert counts == [*range(counts[0], counts[-1] + 1)], counts
+        assert (await kv.get(name)).val - counts[-1] in {0, 1}
+
+    async def _work(self, kv: KV, state: str) -> None:
+        """Wait until all clients have completed further calls, and purge the bank's prefix."""
+        goals = {name: count + CALLS for name, count in self._progress().items()}
+        await self.until(lambda: all(at >= goals[name] for name, at in self._progress().items()))
+        assert await kv.purge(BANK, enable=True), "0.16.0 leaves its deleted records there"
+        print(f"both tellers work while {state}", flush=True)
+
+    def _progress(self) -> dict[str, int]:
+        names = "old teller", "new teller", "observer"
+        return {name: self.output(name).count("\n") for name in names} | {"": self._audits}
+
+    async def _audit(self, kv: KV) -> None:
+        """Read the accounts with look-ups, with a page of listed keys, and by their prefix."""
+        while True:
+            for found in (
+                await kv.get_many(ACCOUNTS),
+                await kv.get_many(ACCOUNTS + unknown_keys()),
+                await kv.get_many(prefix=BANK),
+            ):
+                assert found.keys() == {*ACCOUNTS}, found
+                assert sum(each.val for each in found.values()) == BALANCE * len(ACCOUNTS), found
+            self._audits += 1
+
+
+def _program(name: str) -> Path:
+    return Path(__file__).with_name(f"{name}.py")

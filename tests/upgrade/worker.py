@@ -1,7 +1,7 @@
-"""A worker that fails at every job, or finishes all. Each release from 0.8.0 on runs this file.
+"""A worker that fails at every job, or finishes all. Both releases run this file.
 
 Usage: ``python -I worker.py fail|drain ADDRESS...``. For each block it prints a line with JSON: the
-job's value, and its attempts if the release counts them. With ``fail`` it ends after one block.
+job's value, and its attempts. With ``fail`` it ends after one block.
 """
 
 import json
@@ -16,7 +16,7 @@ def main(mode: str, *addresses: str) -> None:
         while True:
             try:
                 with kv.claim("queue/", ttl=60, wait=0.5) as job:
-                    print(json.dumps([job.entry.val, getattr(job, "attempts", None)]), flush=True)
+                    print(json.dumps([job.entry.val, job.attempts]), flush=True)
                     if mode == "fail":
                         raise InterruptedError
             except paxoskv.LockTimeout as error:
