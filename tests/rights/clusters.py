@@ -47,6 +47,11 @@ async def _handshake(stream: Stream) -> Any:
     return _Certified(stream)
 
 
+def enforce_rights(member: Member) -> None:
+    """Let a member hold each new connection to the rights that ``certified`` has given it."""
+    member.serve = Server(member.host, encrypt=_handshake).handle
+
+
 @contextmanager
 def certified(rights: Callable[[], Rights | None]) -> Iterator[None]:
     """Give these rights to the connections of this block, and of the tasks that it starts."""
@@ -64,7 +69,7 @@ async def guarded(
     """Run members that enforce rights and serve Settle, and a client with a full certificate."""
     async with network(n) as members, background_nursery() as nursery:
         for number, member in enumerate(members):
-            member.serve = Server(member.host, encrypt=_handshake).handle
+            enforce_rights(member)
             nursery.start_soon(Background(member.host, jobs, Random(number)).run)
         async with open_kv([each.address for each in members]) as admin:
             await trio.sleep(0.1)

@@ -16,7 +16,8 @@ from paxoskv.member.jobs.expiry import expire
 from paxoskv.member.jobs.settling import settle
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from tests.client.steps import addresses, warm
-from tests.support.network import STRANGER, network
+from tests.rights.clusters import certified, enforce_rights
+from tests.support.network import SITE, STRANGER, network
 
 TRIP = 0.02
 """The round trip of a distant client, in seconds, which dwarfs that of a near one."""
@@ -26,21 +27,23 @@ STAGED, VALIDATED, COMMITTED, FINISHED = 2, 3, 4, 5
 
 
 class Cluster:
-    """Three members, and a near client ``kv``. The cluster has had a transaction already."""
+    """Three members, which enforce rights, and a near client ``kv`` that has all of them."""
 
     def __init__(self, members, nursery):
         self.members, self._nursery = members, nursery
 
-    async def client(self, *, is_far=True, **options):
+    async def client(self, *, is_far=True, trip=TRIP, rights=None, site="", **options):
         async def stay_open(task_status):
+            SITE.set(site)
             async with open_kv(addresses(self.members), **options) as kv:
                 task_status.started(kv)
                 await trio.sleep_forever()
 
-        kv = await self._nursery.start(stay_open)
+        with certified(lambda: rights):
+            kv = await self._nursery.start(stay_open)
         for member in self.members if is_far else ():
-            member.set_distance(kv, (TRIP - member.delay) / 2)
-        await warm(kv)
+            member.set_distance(kv, (trip - member.delay) / 2)
+        await warm(kv if rights is None else kv.namespaced([*rights.read, *rights.write][0]))
         return kv
 
     async def cut_off(self, kv, trips, call):
@@ -64,18 +67,38 @@ class Cluster:
                     return error
         return None
 
+    async def abort(self, far, writes):
+        """Let a distant client stage some writes, lose to a rival, and then write nothing."""
+        runs = []
+
+        def plan(_):
+            runs.append(None)
+            if len(runs) > 1:
+                return None
+            nursery.start_soon(self.kv.add, "compared")
+            return writes
+
+        await trio.sleep(2)  # a client would queue for a key that it has just lost
+        before = await self.kv.latest(min(writes))
+        async with trio.open_nursery() as nursery:
+            await far.transact([*writes, "compared"], plan)
+        assert (await self.kv.latest(min(writes))).ver == (before.ver if before else -1) + 2
+
 
 @asynccontextmanager
-async def cluster(n=3):
+async def cluster(n=3, *, has_transacted=True):
+    """Run a cluster. Its first transaction has set "a" to 10 and "b" to 0, unless it has none."""
     with pytest.MonkeyPatch.context() as patch, unwrapped():
         patch.setattr(leases, "now", trio.current_time)
         async with network(n) as members, trio.open_nursery() as jobs:
             for number, member in enumerate(members):
+                enforce_rights(member)
                 jobs.start_soon(Background(member.host, [expire, settle], Random(number)).run)
             scene = Cluster(members, jobs)
             scene.kv = await scene.client(is_far=False)
-            await write(scene.kv, {"a": 10, "b": 0})
-            await trio.sleep(0.1)
+            if has_transacted:
+                await write(scene.kv, {"a": 10, "b": 0})
+                await trio.sleep(0.1)
             yield scene
             jobs.cancel_scope.cancel()
 

@@ -6,7 +6,14 @@ from functools import partial
 
 import pytest
 
+from paxoskv._base.strictcbor import encode_one
 from paxoskv.intents import PAUSE, is_intent
+from paxoskv.paxos.messages import (
+    Scan,
+)
+from paxoskv.wire.codec import reply_array
+from paxoskv.wire.frames import frame
+from paxoskv.wire.greeting import HIGHEST, LOWEST, PROTOCOL
 from paxoskv.wire.messages import Follow
 
 from .clusters import COMMITTED, TRIP, cluster, move
@@ -28,3 +35,19 @@ async def test_r14_a_feed_has_the_version_before_an_intent():
             "b": before.ver - 1,
         }
         assert not any(is_intent(proposal.value) for *_, proposal in changes.items)
+
+
+@pytest.mark.parametrize("protocol", [LOWEST, HIGHEST])
+async def test_only_a_client_of_this_release_hears_of_purges(monkeypatch, protocol):
+    def hello(client):
+        return frame(encode_one([PROTOCOL, [LOWEST, protocol], client]))
+
+    monkeypatch.setattr("tests.support.network.encode_hello", hello)
+    async with cluster() as scene:
+        await scene.kv.purge("p/", enable=True)
+        member, pages = scene.members[0], []
+        for scan in Scan("p/", ""), Scan("q/", ""), Scan("p/", "", keys=("p/1",)):
+            pages += await member.ask(scan)
+    assert [bool(page.purges) for page in pages] == [protocol == HIGHEST, False, False]
+    # 0.16.0 refuses a page with any further item, even with 0.
+    assert len(reply_array(pages[0])) == 8 + (protocol == HIGHEST)
