@@ -12,6 +12,7 @@ from .transactions import (
     HALF,
     LARGE_TRANSACTIONS,
     NO_ORDER,
+    TORN,
     TRANSACTIONS,
     Flaw,
     explore_transactions,
@@ -30,16 +31,23 @@ FOUND: Final = {
     Flaw.A_MEMBER_DELETES_A_RECORD_TOO_SOON: ("two members", NO_ORDER),
     Flaw.A_MEMBER_ABORTS_WITHOUT_A_TOMBSTONE: ("two members", HALF),
     Flaw.A_MEMBER_IGNORES_THE_RECORD: ("two members", NO_ORDER),
-    Flaw.ANY_RECORD_COUNTS: ("one record for two", NO_ORDER),
+    Flaw.ANY_RECORD_COUNTS: ("one slot for two", HALF),
     Flaw.A_MEMBER_DOES_NOT_READ_THE_KEY_AGAIN: ("a member that lags", NO_ORDER),
     Flaw.THE_PAUSE_IS_NOT_READ_AGAIN: ("a backup", NO_ORDER),
     Flaw.THE_FIRST_TRANSACTION_IS_NOT_ANNOUNCED: ("a backup", NO_ORDER),
     Flaw.A_BACKUP_OUTLASTS_ITS_PAUSE: ("a backup", NO_ORDER),
+    Flaw.A_SLOT_IS_TAKEN_ABOVE_AN_OPEN_RECORD: ("one slot for two", NO_ORDER),
+    Flaw.THE_FENCE_IS_NOT_READ_AGAIN: ("a fence", NO_ORDER),
+    Flaw.GET_MANY_TAKES_NO_MARKS: ("get_many", TORN),
+    Flaw.GET_MANY_TAKES_NO_THIRD_PASS: ("get_many", TORN),
+    Flaw.GET_MANY_IGNORES_AN_INTENT_OF_ITS_FIRST_PASS: ("get_many", TORN),
+    Flaw.GET_MANY_IGNORES_THE_TRANSACTIONS_THAT_A_KEY_MOVES_PAST: ("get_many and a chain", TORN),
 }
 """For each flaw, a scene that finds it, and what is wrong there first."""
 
 SCENES: Final = TRANSACTIONS | LARGE_TRANSACTIONS
-SOON_FOUND: Final = [each for each in Flaw if FOUND[each][0] != "a dropped record"]
+COSTLY: Final = "a dropped record", "get_many and a chain"
+SOON_FOUND: Final = [each for each in Flaw if FOUND[each][0] not in COSTLY]
 
 
 @pytest.mark.heavy

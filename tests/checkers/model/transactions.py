@@ -9,25 +9,32 @@ yields a batch of steps, which then happen in any order, between those of all ot
 - Nobody takes a write turn, because those are only a hint.
 - A member may take any intent for expired at once, and act on that arbitrarily late.
 - Old versions are dropped, a set may skip versions, and a purge raises a tombstone's version.
+- Transactions may choose the same slot for their records. Whoever finds it in use waits, which is
+  one of the things that may happen when the real code draws another.
 
 In each state, all clients are taken as dead, and the members clear what is left. No transaction may
 then be half written, and some serial order must explain all results and respect real time.
+
+``get_many`` reads each key at a moment of its own, and must not show half a transaction. Its scenes
+keep all versions. So dropped versions and purges, after which it begins again, are left to the
+simulation, and so is its single pass before the cluster's first transaction, which needs clocks.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from enum import Enum, auto
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 HALF: Final = "half a transaction is written"
 NO_ORDER: Final = "no serial order explains the results"
+TORN: Final = "get_many shows half a transaction"
 STUCK: Final = "the members cannot clear an intent"
 
 PAUSE: Final = "#"
-"""The key of the pause. That of a record is the first written key, followed by this."""
+"""The key of the pause. That of a record is the name of its slot, followed by this."""
 
 
 class Flaw(Enum):
@@ -50,15 +57,25 @@ class Flaw(Enum):
     THE_PAUSE_IS_NOT_READ_AGAIN = auto()
     THE_FIRST_TRANSACTION_IS_NOT_ANNOUNCED = auto()
     A_BACKUP_OUTLASTS_ITS_PAUSE = auto()
+    A_SLOT_IS_TAKEN_ABOVE_AN_OPEN_RECORD = auto()
+    THE_FENCE_IS_NOT_READ_AGAIN = auto()
+    GET_MANY_TAKES_NO_MARKS = auto()
+    GET_MANY_TAKES_NO_THIRD_PASS = auto()
+    GET_MANY_IGNORES_AN_INTENT_OF_ITS_FIRST_PASS = auto()
+    GET_MANY_IGNORES_THE_TRANSACTIONS_THAT_A_KEY_MOVES_PAST = auto()
 
 
 class Staged(NamedTuple):
-    """The intent on a written key. ``record`` is empty if that is the only one."""
+    """The intent on a written key. ``record`` is empty if that is the only one.
+
+    All intents of an attempt have the same ``serial``, and no others.
+    """
 
     old: str | None
     new: str | None
     record: str
     record_ver: int
+    serial: str
 
 
 class Record(NamedTuple):
@@ -69,7 +86,8 @@ class Record(NamedTuple):
 
 Value: TypeAlias = str | Staged | Record | None
 Values: TypeAlias = tuple[tuple[str, Value], ...]
-Store: TypeAlias = tuple[tuple[str, tuple[tuple[int, Value], ...]], ...]
+Versions: TypeAlias = tuple[tuple[int, Value], ...]
+Store: TypeAlias = tuple[tuple[str, Versions], ...]
 """The versions that each key keeps, in ascending order. Version 0 of the pause stands for none."""
 
 
@@ -79,6 +97,8 @@ class Do(Enum):
     LATEST = auto()
     READ = auto()  # the same, once that is no intent
     NEWER = auto()  # any later version that is no intent: a lagging member may not know the latest
+    UP_TO_LATEST = auto()  # returns all versions up to that of `LATEST`: they never change
+    UP_TO_NEWER = auto()  # the same for `NEWER`
     PROPOSE = auto()  # returns whether it has won; None: that is unknown; or else `DROPPED`
     APPEND = auto()  # the same, but it loses below a later version
     INQUIRE = auto()  # the same, but it proposes nothing
@@ -108,11 +128,13 @@ class Batch(NamedTuple):
     Attributes:
         effect: None if the call has certainly had none.
         decision: the proposal on which that effect still depends, if any.
+        gathered: the result of ``get_many``: the versions of each key, up to the one it shows.
     """
 
     steps: list[Step]
     effect: Effect | None = None
     decision: Step | None = None
+    gathered: Store = ()
 
 
 T = TypeVar("T")
@@ -129,6 +151,10 @@ another process can have made that proposal win."""
 
 def _is_intent(value: Value) -> bool:
     return isinstance(value, Staged | Record)
+
+
+def _serials(versions: Iterable[tuple[int, Value]]) -> set[str]:
+    return {value.serial for _, value in versions if isinstance(value, Staged) and value.record}
 
 
 class Protocol:
@@ -158,30 +184,37 @@ class Protocol:
         (has_won,) = yield Batch([decision], effect, decision)
         return Batch([], effect, decision) if has_won is None else _ended(effect, has_won)
 
-    def transact(self, keys: str, writes: Values, attempts: int) -> Program[Batch]:
-        record = writes[0][0] + PAUSE if len(writes) > 1 else ""
-        names = [*keys, *filter(None, [record])]
+    def transact(
+        self, keys: str, writes: Values, attempts: int, slot: str, fence: str
+    ) -> Program[Batch]:
+        """``fence`` is the key of a lock, if any. It has the caller while it has its own name."""
+        record = slot + PAUSE if len(writes) > 1 else ""
+        names = [*keys, *fence, *filter(None, [record]), *self._pause]
+        is_taken = self._flaw is Flaw.A_SLOT_IS_TAKEN_ABOVE_AN_OPEN_RECORD
+        reads = [Step(Do.LATEST if is_taken and key == record else Do.READ, key) for key in names]
         for _ in range(attempts):
-            found = yield Batch([Step(Do.READ, key) for key in names + self._pause])
-            seen = dict(zip(names + self._pause, found, strict=True))
+            seen = dict(zip(names, (yield Batch(reads)), strict=True))
+            if fence and seen[fence][1] != fence:
+                break
             is_first = writes and seen.get(PAUSE) == (0, None)
             announces = is_first and self._flaw is not Flaw.THE_FIRST_TRANSACTION_IS_NOT_ANNOUNCED
             if announces and None in (yield Batch([Step(Do.PROPOSE, PAUSE, 1)])):
                 break
-            if end := (yield from self._attempt(keys, dict(writes), record, seen)):
+            if end := (yield from self._attempt(keys, dict(writes), record, fence, seen)):
                 return end
         return NOTHING
 
     def _attempt(
-        self, keys: str, new: dict[str, Any], record: str, seen: dict[str, Any]
+        self, keys: str, new: dict[str, Any], record: str, fence: str, seen: dict[str, Any]
     ) -> Program[Batch | None]:
         """Take steps 2 to 6. Intents are plain proposals, since they may win below a rival set."""
         at = {key: ver + 1 for key, (ver, _) in seen.items()}
-        effect = Effect(tuple((key, seen[key][1]) for key in keys), (*new.items(),))
-        staged = {key: Staged(seen[key][1], new[key], record, at.get(record, 0)) for key in new}
+        effect = Effect(tuple((key, seen[key][1]) for key in keys + fence), (*new.items(),))
+        links = record, at.get(record, 0), f"{new} at {[at[key] for key in new]}"
+        staged = {key: Staged(seen[key][1], new[key], *links) for key in new}
         wins = yield Batch([Step(Do.PROPOSE, key, at[key], staged[key]) for key in new])
         held = [key for key, has_won in zip(new, wins, strict=True) if has_won]
-        if len(held) == len(new) and (yield from self._is_unchanged(keys, new, seen)):
+        if len(held) == len(new) and (yield from self._is_unchanged(keys, new, fence, seen)):
             end = (yield from self._commit(effect, record, at)) if new else Batch([], effect)
             if end:
                 return end
@@ -212,19 +245,71 @@ class Protocol:
                 yield Batch(tombstone, effect)
         return Batch([], effect) if has_won else None
 
-    def _is_unchanged(self, keys: str, new: dict[str, Any], seen: dict[str, Any]) -> Program[bool]:
-        names = [*keys, *self._pause] if len(new) > 1 else [*keys]
+    def _is_unchanged(
+        self, keys: str, new: dict[str, Any], fence: str, seen: dict[str, Any]
+    ) -> Program[bool]:
+        def has_changed(key: str, ver: int, value: Value) -> bool:
+            if key == fence:  # a renewal does not count
+                return value != fence
+            return _is_intent(value) if key == PAUSE else ver > seen[key][0] + (key in new)
+
+        names = [*keys, *fence, *self._pause * (len(new) > 1)]
         skipped = {
             Flaw.COMPARED_KEYS_ARE_NOT_READ_AGAIN: {*keys} - {*new},
             Flaw.WRITTEN_KEYS_ARE_NOT_READ_AGAIN: new,
             Flaw.THE_PAUSE_IS_NOT_READ_AGAIN: [PAUSE],
+            Flaw.THE_FENCE_IS_NOT_READ_AGAIN: [fence],
         }.get(self._flaw, ())
         names = [key for key in names if key not in skipped]
         found = yield Batch([Step(Do.LATEST, key) for key in names])
-        return not any(
-            _is_intent(value) if key == PAUSE else ver > seen[key][0] + (key in new)
-            for key, (ver, value) in zip(names, found, strict=True)
-        )
+        return not any(has_changed(key, *each) for key, each in zip(names, found, strict=True))
+
+    def get_many(self, keys: str) -> Program[Batch]:
+        """Restates :mod:`paxoskv.client.features.atomic_reads`."""
+        has_marks = self._flaw is not Flaw.GET_MANY_TAKES_NO_MARKS
+        marks = yield from self._pass(keys)
+        base = (yield from self._pass(keys)) if has_marks else {**marks}
+        held = [key for key in keys if _is_intent(base[key][-1][1])]
+        past = yield Batch([Step(Do.UP_TO_NEWER, key, base[key][-1][0]) for key in held])
+        base |= zip(held, past, strict=True)
+        shown = _serials(each for key in keys for each in self._since(marks[key], base[key]))
+        if shown and self._flaw is not Flaw.GET_MANY_TAKES_NO_THIRD_PASS:
+            third = yield from self._pass(keys)
+            ahead = {key: self._since(base[key], third[key]) for key in keys}
+            while behind := [key for key in keys if _serials(ahead[key]) & shown]:
+                if not (yield from self._move(behind[0], base, ahead[behind[0]], shown)):
+                    return NOTHING  # it begins again
+        return Batch([], gathered=(*base.items(),))
+
+    def _pass(self, keys: str) -> Program[dict[str, Versions]]:
+        found = yield Batch([Step(Do.UP_TO_LATEST, key) for key in keys])
+        return dict(zip(keys, found, strict=True))
+
+    def _since(self, old: Versions, new: Versions) -> list[tuple[int, Value]]:
+        """Return the versions after those of an earlier pass, and its own if that is an intent."""
+        ver, value = old[-1]
+        is_ignored = self._flaw is Flaw.GET_MANY_IGNORES_AN_INTENT_OF_ITS_FIRST_PASS
+        return [each for each in new if each[0] > ver - (_is_intent(value) and not is_ignored)]
+
+    def _move(
+        self, key: str, base: dict[str, Versions], ahead: list[tuple[int, Any]], shown: set[str]
+    ) -> Program[bool]:
+        """Move a key past its last intent that is shown elsewhere, unless that has aborted."""
+        at = max(at for at, each in enumerate(ahead) if _serials([each]) & shown)
+        ver, intent = ahead[at]
+        versions = (*base[key], *ahead)
+        if at == len(ahead) - 1:
+            (versions,) = yield Batch([Step(Do.UP_TO_NEWER, key, ver)])
+        if (ver + 1, intent.old) in versions:
+            del ahead[at]
+            return True
+        if (ver + 1, intent.new) not in versions:  # a set has taken that version, or skipped it
+            return False
+        base[key] = tuple(each for each in versions if each[0] <= ver + 1)
+        if self._flaw is not Flaw.GET_MANY_IGNORES_THE_TRANSACTIONS_THAT_A_KEY_MOVES_PAST:
+            shown |= _serials(ahead[:at])
+        del ahead[: at + 2]
+        return True
 
     def settle(self, effect: Effect | None, decision: Step | None) -> Program[Batch]:
         """What the caller of a transaction does once it has given up, or got an error."""
@@ -291,6 +376,7 @@ class Scene(NamedTuple):
         quits: how many callers of transactions may give up.
         purges: how many tombstones may be purged.
         keep: how many versions of a key are kept.
+        in_turn: how many of the first calls run one after the other, to save states.
     """
 
     keys: str
@@ -300,6 +386,7 @@ class Scene(NamedTuple):
     quits: int = 0
     purges: int = 0
     keep: int = 1
+    in_turn: int = 0
 
 
 class Process(NamedTuple):
@@ -348,7 +435,7 @@ class System:
         self._start = tuple((key, key) for key in scene.keys)
         self._replay, self._cleared = cache(self._replay), cache(self._cleared)
         self._explains = cache(self._explains)
-        records = {call[2][0][0] + PAUSE for call in scene.calls if _written(call)[1:]}
+        records = {call[4] + PAUSE for call in scene.calls if _written(call)[1:]}
         reserved = [(key, None) for key in [*sorted(records), *[PAUSE] * has_backup]]
         store = tuple((key, ((0, value),)) for key, value in [*self._start, *reserved])
         clients = tuple(Client(Process(call)) for call in scene.calls)
@@ -375,6 +462,11 @@ class System:
             return [] if step.do is Do.READ and _is_intent(kept[-1][1]) else [(store, kept[-1])]
         if step.do is Do.NEWER:
             return [(store, it) for it in kept if it[0] > step.ver and not _is_intent(it[1])]
+        if step.do is Do.UP_TO_LATEST:
+            return [(store, kept)]
+        if step.do is Do.UP_TO_NEWER:
+            newer = self._perform(store, step._replace(do=Do.NEWER))
+            return [(store, kept[: kept.index(each) + 1]) for _, each in newer]
         if step.ver < kept[0][0]:
             return [(store, DROPPED)]
         if step.ver in dict(kept):  # all values are unique, except for tombstones
@@ -410,6 +502,8 @@ class System:
         ends = [self._batch(each.caller or each.work) for each in state.clients]
         ended = frozenset(n for n, end in enumerate(ends) if not (end.steps or end.decision))
         for n, client in enumerate(state.clients):
+            if 0 < n < self._scene.in_turn and n - 1 not in ended:
+                continue
             begun = client._replace(after=ended) if client.after is None else client
             for after, moved, what in self._client_moves(state, begun):
                 clients = (*state.clients[:n], moved, *state.clients[n + 1 :])
@@ -465,14 +559,24 @@ class System:
             is_missing = any((key, key) in final for key, _ in writes)
             if is_missing and any(each in final for each in writes):
                 return HALF
-        results = frozenset(
-            (n, batch.effect, batch.decision is None, client.after)
-            for n, client in enumerate(state.clients)
-            if client.after is not None
-            and (batch := self._batch(client.caller or client.work)).effect
-        )
-        is_explained = self._explains(self._start, results, final[: len(self._start)])
+        results = set[Result]()
+        for n, client in enumerate(state.clients):
+            batch = self._batch(client.caller or client.work)
+            if self._is_torn(batch.gathered):
+                return TORN
+            effects = [Effect(reads=((key, versions[-1][1]),)) for key, versions in batch.gathered]
+            for effect in filter(None, [batch.effect, *effects]):
+                if client.after is not None:
+                    results.add((n, effect, batch.decision is None, client.after))
+        is_explained = self._explains(self._start, frozenset(results), final[: len(self._start)])
         return None if is_explained else NO_ORDER
+
+    def _is_torn(self, gathered: Store) -> bool:
+        shown = {key: [value for _, value in versions] for key, versions in gathered}
+        return bool(shown) and any(
+            len({value in shown[key] for key, value in writes if key in shown}) > 1
+            for writes in map(_written, self._scene.calls)
+        )
 
     def _explains(self, values: Values, results: frozenset[Result], final: Values) -> bool:
         """Return whether some order of the results leads from these values to the final ones."""
@@ -512,15 +616,29 @@ def explore_transactions(scene: Scene, flaw: Flaw | None = None) -> tuple[int, s
     return len(came_from), None
 
 
-def transaction(name: str, keys: str, written: str, attempts: int = 1, deleted: str = "") -> Call:
-    """Return a call that reads some keys, and writes or deletes some of them."""
+def transaction(
+    name: str,
+    keys: str,
+    written: str,
+    attempts: int = 1,
+    deleted: str = "",
+    *,
+    slot: str = "",
+    fence: str = "",
+) -> Call:
+    """Return a call that reads some keys, and writes or deletes some of them.
+
+    Without a ``slot``, its record has one of its own name.
+    """
     writes = tuple((key, None if key in deleted else name + key) for key in written)
-    return "transact", keys, writes, attempts
+    return "transact", keys, writes, attempts, slot or name, fence
 
 
 _BOTH, _ONE = transaction("T", "ab", "ab"), transaction("T", "a", "a")
 _GET_A, _GET_B, _GAP = ("get", "a"), ("get", "b"), ("set", "a", 5, "S")
 _SKEW = [transaction("T", "ab", "a"), transaction("U", "ab", "b")]
+_RENEWAL, _NEXT_HOLDER = ("set", "l", 1, "l"), ("set", "l", 2, "N")
+_MANY, _ALL = ("get_many", "ab"), 9  # so many versions are all
 
 TRANSACTIONS: Final = {
     "two members": Scene("ab", [_BOTH], members=2, losses=1),
@@ -533,12 +651,14 @@ TRANSACTIONS: Final = {
     "a set above the intent": Scene("ab", [_BOTH, ("set", "a", 2, "S"), _GET_B]),
     "a snapshot": Scene("ab", [_BOTH, transaction("R", "ab", "")]),
     "a backup": Scene("ab", [_BOTH, ("back_up", "ab")]),
+    "a fence": Scene("al", [transaction("T", "a", "a", fence="l"), _RENEWAL, _NEXT_HOLDER, _GET_A]),
+    "get_many": Scene("ab", [_BOTH, _MANY, ("set", "a", 1, "S")], members=0, keep=_ALL),
 }
 """The scenes that take about a second at most."""
 
 LARGE_TRANSACTIONS: Final = {
-    "the same keys": Scene("ab", [_BOTH, transaction("U", "ab", "ab")]),
-    "one record for two": Scene("abc", [transaction("U", "ac", "ac"), _BOTH]),
+    "the same keys": Scene("ab", [_BOTH, transaction("U", "ab", "ab", slot="T")]),
+    "one slot for two": Scene("abcd", [_BOTH, transaction("U", "cd", "cd", slot="T")]),
     "a chain": Scene("abc", [_BOTH, transaction("U", "bc", "bc")]),
     "write skew with a record": Scene(
         "abc", [transaction("T", "abc", "ab"), transaction("U", "bc", "c")]
@@ -549,4 +669,15 @@ LARGE_TRANSACTIONS: Final = {
     "a reader and a caller that gives up": Scene("ab", [_BOTH, _GET_B], losses=1, quits=1),
     "a member that lags": Scene("ab", [_BOTH, _GAP, _GET_A], losses=1, keep=3),
     "a dropped record": Scene("ab", [_BOTH, _GAP, _GET_A], quits=1, purges=1, keep=2),
+    "a fence and a record": Scene(
+        "abl", [transaction("T", "ab", "ab", fence="l"), _NEXT_HOLDER, _GET_A]
+    ),
+    "get_many and a member": Scene("ab", [_BOTH, _MANY], keep=_ALL),
+    "get_many and a chain": Scene(
+        "abc",
+        [_BOTH, transaction("U", "bc", "bc"), ("get_many", "abc")],
+        members=0,
+        keep=_ALL,
+        in_turn=2,
+    ),
 }
