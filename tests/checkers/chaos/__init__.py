@@ -24,7 +24,8 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - a repeated import writes each key once, and never replaces a value with a TTL;
 - no `add` is lost or counts twice, and `delete_prefix` deletes only what it should;
 - transfers in a bank are atomic and strictly serializable beside plain calls, each takes effect as
-  its caller was told, snapshots and backups have the right sum, and no watch shows an intent;
+  its caller was told, snapshots, backups and `get_many` have the right sum, no holder that has lost
+  its lock gets past a fence, and no watch shows an intent;
 - purges lose no live key, bring no deleted one back, and let no version be used twice;
 - every member eventually learns every key.
 
@@ -34,8 +35,8 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 :mod:`.holder` what it holds, :mod:`.watcher` what it watches; :mod:`.adapters` gives it the sync or
 the asyncio API. :mod:`.cluster` replaces members, and :mod:`.strays` is another cluster.
 :mod:`.gateways` serve the :mod:`.http_clients`, who must notice a :mod:`.broken_gateway`.
-:mod:`.bank` has the transactions. :mod:`.broken_member`, :mod:`.broken_client` and
-:mod:`.broken_bank` have further bugs that a run must find.
+:mod:`.bank` has the transactions, which :mod:`.stalls` holds up. :mod:`.broken_member`,
+:mod:`.broken_client` and :mod:`.broken_bank` have further bugs that a run must find.
 :mod:`.nemesis` causes the faults, :mod:`.checks` is what must hold afterwards, :mod:`.summary`
 prints the result, and :mod:`.run` is all of it.
 

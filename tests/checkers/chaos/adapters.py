@@ -176,6 +176,9 @@ class _Handle:
         self._runtime = runtime
         self._inner = inner
 
+    def __reduce__(self) -> Any:
+        return self._inner.__reduce__()
+
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._inner, name)
         if name not in {"set", "wait", "wait_lost"}:

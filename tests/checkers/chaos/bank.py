@@ -2,58 +2,71 @@
 
 An account holds its balance, the name of its last write, and whether it has a *note*. That is a
 second key, which transfers create and delete, so that purges have something to do. An account that
-has never been written has no key. :mod:`tests.checkers.linearizability.transactions` describes the
-events, which show for each call whether the keys record it once or not at all.
+has never been written has no key. A *cheque* is a key with an amount, which one transaction takes
+from an account, and another pays into any account. So it links the two, and is gone afterwards.
+Some transfers are fenced by the lock of the *vault*, which their teller may lose at any step.
+
+:mod:`tests.checkers.linearizability.transactions` describes the events, which show for each call
+whether the keys record it once or not at all.
 """
 
 from __future__ import annotations
 
 import math
+import pickle
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
 from typing import Any, Final, NamedTuple
-from unittest.mock import patch
 
 import trio
 
-from paxoskv import KV, Compacted, Delete, Entry, OutcomeLost, Put, Unavailable, VersionTaken
-from paxoskv.client.client import Client
+from paxoskv import (
+    KV,
+    Compacted,
+    Delete,
+    Entry,
+    Held,
+    LeaseLost,
+    LockTimeout,
+    OutcomeLost,
+    Put,
+    Unavailable,
+    VersionTaken,
+)
+from paxoskv._base.tasks import unwrapped
 from paxoskv.intents import is_intent
 from paxoskv.values import to_entry
 from tests.checkers.linearizability.history import Event
-from tests.checkers.linearizability.transactions import FIRST, check_transactions
+from tests.checkers.linearizability.transactions import FIRST, TORN, check_transactions
 from tests.member.backup.files import Contents, Recording
 
-from .keys import BANK
+from .keys import BANK, VAULT
+from .stalls import MAX_STALL
 from .watcher import RETRY_PAUSE, Watcher
 from .workload import SETTLE_TRIES
 
 ACCOUNTS: Final = [f"{BANK}{number}" for number in range(5)]
 NOTE: Final = "/note"
-KEYS: Final = [*ACCOUNTS, *(account + NOTE for account in ACCOUNTS)]
+CHEQUES: Final = [f"{BANK}{number}/cheque" for number in (1, 3)]
+KEYS: Final = [*ACCOUNTS, *(account + NOTE for account in ACCOUNTS), *CHEQUES]
 
 STEPS: Final = {
-    "transfer": 8, "stamp": 1, "audit": 2, "update": 1, "compare_and_set": 2, "read": 3,
+    "transfer": 6, "fenced": 2, "cheque": 2, "stamp": 1, "audit": 2, "update": 1,
+    "compare_and_set": 2, "read": 3, "get_many": 2, "get_prefix": 2,
 }  # fmt: skip
 """How often a teller takes each, in proportion."""
 
 CANCELLED: Final = 0.1
 """How many of the steps are cancelled early. As many have a timeout that is as short."""
 
-DELAYED, STALLED = 0.1, 0.01
-"""How many of a transaction's proposals are held up for a few round trips, and for long."""
-
-MAX_STALL: Final = 2.0
-"""For how many seconds at most. Most stalled transactions outlast their intents."""
-
 INTENT: Final = "shows an intent"
 
 
 class Account(NamedTuple):
-    """The value of an account. All balances add up to zero."""
+    """The value of an account. All balances and cheques add up to zero."""
 
     balance: int = 0
     run: str = FIRST
@@ -72,8 +85,9 @@ def runs_in(seen: Mapping[str, Entry], accounts: Iterable[str]) -> dict[str, str
 def check_books(seen: Mapping[str, Entry]) -> Iterator[str]:
     """Yield what is wrong with the entries of all keys, if those contain no half of a transfer."""
     accounts = {key: account_of(seen.get(key)) for key in ACCOUNTS}
-    if total := sum(each.balance for each in accounts.values()):
-        yield f"the balances add up to {total}: {accounts}"
+    cheques = [seen[key].val for key in CHEQUES if key in seen]
+    if total := sum(each.balance for each in accounts.values()) + sum(cheques):
+        yield f"the balances add up to {total}: {accounts}, and cheques of {cheques}"
     for key, account in accounts.items():
         if account.has_note != (key + NOTE in seen):
             yield f"{key} is {account}, but its note is {seen.get(key + NOTE)}"
@@ -95,27 +109,6 @@ def check_bank(events: Iterable[Event], last: Mapping[str, Entry]) -> Iterator[s
     yield from check_transactions(events, runs_in(last, ACCOUNTS))
 
 
-def stalls(
-    rng: Random, round_trip: float, on_stall: Callable[[], object] = lambda: None
-) -> AbstractContextManager[object]:
-    """Hold up single proposals of transactions during a block.
-
-    A step has one frame for all keys, and is over in a round trip. Without this, a fault would
-    hardly ever leave a committed transaction, let alone half of one, to the members.
-    """
-    decide = Client.decide_at_once
-
-    async def stalled(client: Client, *args: Any, **options: Any) -> Any:
-        if rng.random() < STALLED:
-            on_stall()
-            await trio.sleep(rng.uniform(0, MAX_STALL))
-        elif rng.random() < DELAYED:
-            await trio.sleep(rng.uniform(0, 8 * round_trip))
-        return await decide(client, *args, **options)
-
-    return patch.object(Client, "decide_at_once", stalled)
-
-
 class _RefusedError(Exception):
     """What the function of an audit may raise, with the entries that it has seen."""
 
@@ -130,6 +123,7 @@ class Teller:
         write: records the events, perhaps in another thread.
         round_trip: about how many seconds one takes.
         tolerated: the errors that faults may cause, besides ``Unavailable``.
+        steps: how often it takes each, in proportion.
     """
 
     kv: KV
@@ -139,12 +133,14 @@ class Teller:
     rng: Random
     round_trip: float
     tolerated: tuple[type[Exception], ...] = ()
+    steps: Mapping[str, int] = field(default_factory=lambda: STEPS)
     _serials: Iterator[int] = field(default_factory=count)
+    _fence: Held | None = None  # a copy of the handle with which it has last held the vault
 
     async def step(self) -> None:
         """Make one call, which may be cancelled or time out at any of its steps."""
         rng = self.rng
-        (kind,) = rng.choices([*STEPS], [*STEPS.values()])
+        (kind,) = rng.choices([*self.steps], [*self.steps.values()])
         early, luck = self.round_trip * rng.uniform(0.5, 8), rng.random()
         kv = self.kv.with_timeout(early) if luck > 1 - CANCELLED else self.kv
         with trio.move_on_after(early if luck < CANCELLED else math.inf):
@@ -165,8 +161,8 @@ class Teller:
         return bool(is_done)
 
     async def say_goodbye(self) -> None:
-        """Make a transfer and an audit, which must succeed when nothing fails any more."""
-        for kind in "transfer", "audit":
+        """Make transfers and read them, which must succeed when nothing fails any more."""
+        for kind in "transfer", "fenced", "audit", "get_many", "get_prefix":
             while not await self.make(kind, self.kv):  # noqa: ASYNC110
                 await trio.sleep(RETRY_PAUSE)
 
@@ -187,6 +183,7 @@ class Teller:
             self._end(call, "old entry", is_done=True)
 
     async def _settle(self, error: Unavailable) -> bool | None:
+        await trio.sleep(self.rng.choice((0, 0, MAX_STALL / 2)))  # the members may abort it first
         for _ in range(SETTLE_TRIES):
             with suppress(Unavailable):
                 return await self.kv.settle(error)
@@ -194,22 +191,74 @@ class Teller:
 
     # --- the steps, each of which returns whether it has taken effect ----------------------
 
-    async def _transfer(self, kv: KV, call: str) -> bool:
+    async def _transfer(self, kv: KV, call: str, fence: Held | None = None) -> bool:
         """Move money between two or three accounts, perhaps while comparing another."""
         rng = self.rng
         source, *others = accounts = rng.sample(ACCOUNTS, rng.choice((2, 2, 2, 3)))
         amounts = {key: rng.randint(1, 99) for key in others[: rng.randint(1, 2)]}
         amounts[source] = -sum(amounts.values())
-        return await self._transact(kv, call, accounts, amounts, has_note=rng.random() < 0.3)
+        return await self._transact(kv, call, accounts, amounts, rng.random() < 0.3, fence)
 
-    async def _stamp(self, kv: KV, call: str) -> bool:
+    async def _fenced(self, kv: KV, call: str) -> bool:
+        """Try to lock the vault, and write with the latest fence of this teller, however old."""
+        is_done, tried = False, trio.Event()
+        with suppress(LeaseLost), unwrapped():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._hold_vault, tried)
+                await tried.wait()
+                if self._fence is not None:
+                    step = self.rng.choice((self._transfer, self._transfer, self._stamp))
+                    is_done = await step(kv, call, self._fence)
+                nursery.cancel_scope.cancel()
+        return is_done
+
+    async def _hold_vault(self, tried: trio.Event) -> None:
+        """Hold the lock for some steps of a transaction, or for many. Then release or break it."""
+        rng, ttl = self.rng, 0.5 + 10 * self.round_trip
+        with suppress(LeaseLost, LockTimeout, Unavailable, *self.tolerated):
+            async with self.kv.lock(VAULT, ttl=ttl, wait=rng.choice((0, ttl / 2))) as held:
+                self._fence = pickle.loads(pickle.dumps(held))
+                self._fenced_off(held.token)
+                tried.set()
+                await trio.sleep(rng.uniform(0, rng.choice((3, 10, 100))) * self.round_trip)
+                if rng.random() < 0.3:
+                    await self.kv.delete(VAULT)
+                    self._fenced_off(held.token + 1)
+        tried.set()
+
+    async def _cheque(self, kv: KV, call: str) -> bool:
+        """Pay a cheque into an account. If there is none, draw one on that account."""
+        key, cheque = self.rng.choice(ACCOUNTS), self.rng.choice(CHEQUES)
+        amount = self.rng.randint(1, 99)
+
+        def move(seen: Mapping[str, Entry]) -> dict[str, Put | Delete]:
+            old, paid = account_of(seen.get(key)), seen.get(cheque)
+            new = old._replace(balance=old.balance + (paid.val if paid else -amount))
+            return {
+                key: Put(self._stamped(call, key, new)),
+                cheque: Delete() if paid else Put(amount),
+            }
+
+        await kv.transact([key, cheque], move)
+        return True
+
+    async def _stamp(self, kv: KV, call: str, fence: Held | None = None) -> bool:
         """Write one account and compare another, which needs no record."""
         accounts = self.rng.sample(ACCOUNTS, 2)
-        return await self._transact(kv, call, accounts, {accounts[0]: 0}, has_note=False)
+        return await self._transact(kv, call, accounts, {accounts[0]: 0}, False, fence)
 
     async def _transact(
-        self, kv: KV, call: str, accounts: list[str], amounts: dict[str, int], *, has_note: bool
+        self,
+        kv: KV,
+        call: str,
+        accounts: list[str],
+        amounts: dict[str, int],
+        has_note: bool,
+        fence: Held | None,
     ) -> bool:
+        if fence is not None:
+            self.write({"event": "fenced", "call": call, "token": fence.token})
+
         def move(seen: Mapping[str, Entry]) -> dict[str, Put | Delete]:
             run = self._ran(call, runs_in(seen, accounts), amounts)
             writes: dict[str, Put | Delete] = {}
@@ -220,7 +269,8 @@ class Teller:
                 writes[key] = Put([old.balance + amount, run, old.has_note != toggles])
             return writes
 
-        await kv.transact(accounts[: self.rng.choice((1, 3, 3))], move)  # it finds the others
+        listed = accounts[: self.rng.choice((1, 3, 3))]  # the function finds the others
+        await kv.transact(listed, move, fence=fence)
         return True
 
     async def _audit(self, kv: KV, call: str) -> bool:
@@ -269,10 +319,23 @@ class Teller:
                 entries = [entry async for entry in kv.scan(key)]
             case "history":
                 entries = await kv.history(key)
+                self.write({"event": "history", "key": key, "vers": [each.ver for each in entries]})
         for entry in entries:
             self.saw(entry)
         self._ran(call, runs_in({entry.key: entry for entry in entries}, [key]))
         return True
+
+    async def _get_many(self, kv: KV, call: str) -> bool:
+        """Read all keys, or some accounts."""
+        keys = self.rng.choice(
+            (KEYS, KEYS, ACCOUNTS, self.rng.sample(ACCOUNTS, self.rng.randint(1, 3)))
+        )
+        return self._gathered(call, keys, await kv.get_many(keys))
+
+    async def _get_prefix(self, kv: KV, call: str) -> bool:
+        """Read all keys by their prefix, and list some of them as well."""
+        listed = self.rng.sample(KEYS, self.rng.choice((0, 0, 2)))
+        return self._gathered(call, KEYS, await kv.get_many(listed, prefix=BANK))
 
     # --- the events --------------------------------------------------------------------------
 
@@ -286,6 +349,19 @@ class Teller:
         self.write({"event": "ran", "call": call, "run": run, "reads": reads, "writes": [*writes]})
         return run
 
+    def _gathered(self, call: str, keys: list[str], seen: Mapping[str, Entry]) -> bool:
+        reads = runs_in(seen, [key for key in keys if key in ACCOUNTS])
+        self.write({"event": "gathered", "call": call, "reads": reads})
+        if strays := [each for each in seen.values() if each.ttl or each.key not in keys]:
+            self._wrong(f"get_many {INTENT}: {strays}")
+        for problem in check_books(seen) if keys == KEYS else ():
+            self._wrong(f"{TORN}: {problem}")
+        return True
+
+    def _fenced_off(self, token: int) -> None:
+        name = f"{self.name}:{next(self._serials)}"
+        self.write({"event": "fenced off", "call": name, "token": token, "at": self.clock()})
+
     def _stamped(self, call: str, key: str, old: Account) -> list[object]:
         return [*old._replace(run=self._ran(call, {key: old.run}, [key]))]
 
@@ -298,10 +374,17 @@ class Teller:
 
 
 def counts(events: Iterable[Event]) -> Iterator[str]:
-    """Yield a word for each call that has taken effect or was settled, such as "bank transfer"."""
+    """Yield words for the calls that have ended, such as "bank transfer".
+
+    Of those that have had no effect, it counts only the settled ones and the fenced ones.
+    """
     for each in events:
-        if each["event"] == "ended" and (each["is_done"] or each["kind"].startswith("settled")):
+        if each["event"] != "ended":
+            continue
+        if each["is_done"]:
             yield f"bank {each['kind']}"
+        elif each["kind"].startswith(("settled", "fenced")):
+            yield f"bank {each['kind']} without effect"
 
 
 class BankWatcher(Watcher):

@@ -12,18 +12,25 @@ from typing import Any
 
 import trio
 
+from paxoskv.client.features import atomic_reads
 from paxoskv.intents import Intent
+from paxoskv.locks import Fence
 from paxoskv.member.backup import online
 from paxoskv.transactions._transaction import _Transaction
-from tests.checkers.linearizability.transactions import HALF, LOST, NO_ORDER
+from tests.checkers.linearizability.transactions import HALF, LOST, NO_ORDER, TORN
 from tests.support.breaks import applied, replacement
 
-from . import bank
+from . import bank, stalls
 
 
 async def _always(*_: object) -> bool:
     await trio.lowlevel.checkpoint()
     return True
+
+
+async def _nothing(*_: object) -> dict[str, object]:
+    await trio.lowlevel.checkpoint()
+    return {}
 
 
 async def _at_once(_: Any, work: Callable[[], Awaitable[object]]) -> bool:
@@ -44,11 +51,16 @@ BUGS = {
         replacement(online, "while_paused", _at_once),
         "backup has half a transfer",
     ),
+    "a fence always holds": (replacement(Fence, "holds", lambda *_: True), f"^{NO_ORDER}"),
+    "get_many ignores what changes between its passes": (
+        replacement(atomic_reads, "_steps", _nothing),
+        f"^{TORN}",
+    ),
 }
 """Each patch, and a regular expression for the problem that the run must report."""
 
 if __name__ == "__main__":
     # So one short run has many snapshots, and many transactions that are half written.
-    bank.DELAYED, bank.STEPS["audit"] = 0.5, bank.STEPS["transfer"]
+    stalls.DELAYED, bank.STEPS["audit"] = 0.5, bank.STEPS["transfer"]
     with applied(BUGS[sys.argv.pop(1)][0]):
         runpy.run_module(sys.argv.pop(1), run_name="__main__")

@@ -22,6 +22,9 @@ QUEUE = "~queue/"
 BANK = "~bank/"
 """The prefix of the keys that transactions write."""
 
+VAULT = "~vault"
+"""The lock that fences some of them."""
+
 HTTP = "~http/"
 """The prefix of the keys that clients of the gateways use."""
 

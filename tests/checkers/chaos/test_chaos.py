@@ -38,7 +38,8 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
     assert result.steps["jobs skipped"], report
-    assert result.steps["bank transfer"], report
+    for step in "transfer", "fenced", "get_many", "get_prefix":
+        assert result.steps[f"bank {step}"], report
 
 
 @needs_openssl
@@ -108,7 +109,8 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
     assert result.steps["jobs skipped"], report
-    assert result.steps["bank transfer"], report
+    for step in "transfer", "fenced", "get_many", "get_prefix":
+        assert result.steps[f"bank {step}"], report
 
 
 @pytest.mark.slow

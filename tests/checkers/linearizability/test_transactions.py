@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from .history import Event
-from .transactions import DIRTY, FIRST, HALF, LOST, NO_ORDER, UNWANTED, check_transactions
+from .transactions import DIRTY, FIRST, HALF, LOST, NO_ORDER, TORN, UNWANTED, check_transactions
 
 NEW = {"a": FIRST, "b": FIRST}
 
@@ -22,9 +22,21 @@ def call(
     return events[:2] if is_done is None else events
 
 
+def get_many(reads: dict[str, str], at: int = 0) -> list[Event]:
+    began, ran, ended = call("G", reads, at=at)
+    return [began, ran | {"event": "gathered"}, ended]
+
+
+def fenced(token: int, *, lost_at: int) -> list[Event]:
+    """Return that "T" has a token, and that all holders below 5 were gone at some time."""
+    loss = {"event": "fenced off", "call": "L", "token": 5, "at": lost_at}
+    return [{"event": "fenced", "call": "T", "token": token}, loss]
+
+
 BOTH, UNKNOWN = call("T", NEW, "ab"), call("T", NEW, "ab", is_done=None)
 REFUSED = call("T", NEW, "ab", is_done=False)
 AGAIN = {**BOTH[1], "run": "U", "reads": {"a": "T", "b": "T"}}
+APART = call("T", {"a": FIRST}, "a") + call("U", {"a": "T", "b": FIRST}, "b")
 
 HISTORIES = {
     "a concurrent read": (BOTH + call("R", NEW), "TT", None),
@@ -38,6 +50,13 @@ HISTORIES = {
     "a stale read": (BOTH + call("R", {"a": FIRST}, at=5), "TT", NO_ORDER),
     "a torn snapshot": (BOTH + call("R", {"a": "T", "b": FIRST}), "TT", NO_ORDER),
     "write skew": (call("T", NEW, "a") + call("U", NEW, "b"), "TU", NO_ORDER),
+    "get_many is no snapshot": (APART + get_many({"a": FIRST, "b": "U"}), "TU", None),
+    "get_many is torn": (BOTH + get_many({"a": "T", "b": FIRST}), "TT", TORN),
+    "get_many is stale": (BOTH + get_many(NEW, at=5), "TT", NO_ORDER),
+    "get_many is dirty": (REFUSED + get_many({"a": "T", "b": "T"}), ("", ""), DIRTY),
+    "a holder writes": (BOTH + fenced(5, lost_at=-1), "TT", None),
+    "a lock is lost during a write": (BOTH + fenced(4, lost_at=0), "TT", None),
+    "a stale holder writes": (BOTH + fenced(4, lost_at=-1), "TT", NO_ORDER),
 }
 """The events, the last writers of "a" and "b", and what is wrong."""
 

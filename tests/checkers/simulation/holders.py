@@ -55,6 +55,9 @@ class Holders:
         events: those of all blocks.
     """
 
+    LETTER = "h"
+    """How the names of the hosts begin."""
+
     def __init__(
         self,
         rng: Random,
@@ -71,13 +74,17 @@ class Holders:
         self._network = network
         self._processes = processes
         self._all_calls = all_calls
-        self._names = (f"h{number}" for number in count(1))
+        self._names = (f"{self.LETTER}{number}" for number in count(1))
         self._timeout = rng.choice((0.1, 0.5, 5.0, math.inf))
         self._ttls, self._pace = rng.choice(SCENES)
 
     async def run(self, nursery: trio.Nursery, until: float) -> None:
         """Start processes in a nursery, kill and replace them until a time, and then kill all."""
         await self._replace(nursery, until)
+        self.kill_all()
+
+    def kill_all(self) -> None:
+        """Kill the processes that are alive."""
         for host in [*self.hosts]:
             self._kill(host)
 

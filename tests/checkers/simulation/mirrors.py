@@ -13,6 +13,7 @@ from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 from tests.checkers.chaos.mirror import Progress, entries
 
+from .aborts import written_at
 from .observer import is_hidden
 from .watchers import Watcher
 
@@ -42,12 +43,14 @@ class MirrorWatcher(Watcher):
     async def _follow_mirror(self, mirror: Mirror) -> None:
         progress = Progress()
         while True:
+            before = progress.held
             for entry in progress.look(mirror):
                 self._network.trace.note(self._host, "mirrors", entry)
                 chosen = self._observer.chosen[Instance(entry.key, entry.ver)].proposal
                 is_no_value = chosen.value is None or is_intent(chosen.value)
                 if is_no_value or to_entry("", 0, chosen.value).val != entry.val:
                     self.violations.append(f"{self._host} mirrors {entry}, but chosen is {chosen}")
+                self._check_is_written(entry, before.get(entry.key))
             await mirror.wait(self._rng.choice((0.01, 1.0, None)))
 
     def _missing(self, mirror: Mirror, before: float) -> Iterator[str]:
@@ -55,7 +58,7 @@ class MirrorWatcher(Watcher):
         held, due, deleted = entries(mirror), {}, {}
         for (key, ver), chosen in sorted(self._observer.chosen.items()):
             if not is_hidden(key) and chosen.order < before:
-                due[key] = self._observer.written_at(key, ver)
+                due[key] = written_at(self._observer, key, ver)
             if chosen.proposal.value is None:
                 deleted[key] = ver
         for key, ver in due.items():

@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection, Iterator, Mapping
+from itertools import pairwise
 from random import Random
 
 import trio
 
+from bench.harness.simulated import replaced
 from paxoskv import KV, Delete
 from paxoskv._base.rights import Rights
-from paxoskv.intents import PAUSE, is_intent
+from paxoskv.intents import PAUSE, RECORD_SLOTS, intent_of, is_intent
+from paxoskv.locks import to_queue
+from paxoskv.transactions import _transaction
 from paxoskv.values import to_entry
-from tests.checkers.chaos.bank import KEYS, Teller, check_bank, stalls
-from tests.checkers.chaos.keys import BANK
+from tests.checkers.chaos.bank import ACCOUNTS, KEYS, STEPS, Account, Teller, check_bank
+from tests.checkers.chaos.keys import BANK, QUEUE, VAULT
+from tests.checkers.chaos.stalls import stalls
 from tests.checkers.linearizability.history import Event
 
+from .aborts import PUT_BACK, written_at
+from .clerks import COMPARED, transact_and_abort, work_as_clerk
 from .clients import PATIENCE
 from .cluster import Cluster
 from .holders import Holders
@@ -24,16 +32,31 @@ from .processes import HERE, Processes
 
 AUDITOR = "u1"
 
-OFFER, COMPARED = "offer", "compared"
+OFFER = "offer"
 TTL = 30.0
 """The seconds for which the key ``OFFER`` lives. They dwarf the delays of the slowest network."""
 
 AIM = 60
 """About how many calls each task makes while things fail, at most."""
 
+RUSH = {"transfer": 3, "cheque": 3, "stamp": 1, "update": 1}, {"get_many": 1, "get_prefix": 1}
+"""With these steps, and no transaction that blocks its keys, many fit into one ``get_many``."""
+
+LIMITED = BANK, VAULT, QUEUE, COMPARED
+"""The prefixes of a limited certificate."""
+
+SLOTS = 2, 4, RECORD_SLOTS
+"""Among how many slots the tellers of a run choose for their records. With few, they collide."""
+
+STALE_HOLDER = "a stale holder has committed"
+
 
 class Tellers(Holders):
-    """The hosts of the tellers. Many have a limited certificate, and some take no write turns."""
+    """The hosts of the tellers. Many have a limited certificate, and some take no write turns.
+
+    With "claims" in the ``work``, each host also makes transactions on the job queue. With "rush",
+    each has a writer and a reader with the steps ``RUSH``, and nothing is held up for long.
+    """
 
     def __init__(
         self,
@@ -42,9 +65,11 @@ class Tellers(Holders):
         network: Network,
         processes: Processes,
         observer: Observer,
+        work: Collection[str],
     ) -> None:
         super().__init__(rng, cluster, network, processes)
         self._observer = observer
+        self._work = work
         self._pause = 0.0
         self._round_trip = 2 * network.fair.latency + network.fair.jitter + network.farthest
 
@@ -56,7 +81,10 @@ class Tellers(Holders):
             if HERE.get() in self.hosts[1:] and self._rng.random() < 0.3:
                 self._kill(HERE.get())
 
-        with stalls(self._rng, self._round_trip, on_stall):
+        with (
+            stalls(self._rng, self._round_trip, on_stall, long="rush" not in self._work),
+            replaced(_transaction, "RECORD_SLOTS", self._rng.choice(SLOTS)),
+        ):
             await super().run(nursery, until)
 
     async def _live(self, host: str) -> None:
@@ -69,7 +97,7 @@ class Tellers(Holders):
         HERE.set(host)
         rng = Random(self._rng.random())
         if rng.random() < 0.5:
-            self._network.rights[host] = Rights((BANK,), (BANK,))
+            self._network.rights[host] = Rights(LIMITED, LIMITED)
         options = {"courtesy": rng.random() < 0.7}
         while True:  # a client ends if all members that it knows are replaced
             timeout = rng.choice((0.5, 5.0, 5.0, math.inf))
@@ -77,20 +105,24 @@ class Tellers(Holders):
                 self._cluster.client(self._cluster.addresses, timeout, rng, **options) as kv,
                 trio.open_nursery() as nursery,
             ):
-                for _ in range(rng.choice((1, 2))):
-                    nursery.start_soon(work, self._teller(kv, rng))
+                for steps in RUSH if "rush" in self._work else [STEPS] * rng.choice((1, 2)):
+                    nursery.start_soon(work, self._teller(kv, rng, steps))
+                if "claims" in self._work:
+                    nursery.start_soon(
+                        work_as_clerk, kv, f"{host}.{next(self._observer.order)}", rng
+                    )
 
-    def _teller(self, kv: KV, rng: Random) -> Teller:
+    def _teller(self, kv: KV, rng: Random, steps: Mapping[str, int] = STEPS) -> Teller:
         order = self._observer.order
         name = f"{HERE.get()}.{next(order)}"
-        return Teller(kv, name, order.__next__, self._write, rng, self._round_trip)
+        return Teller(kv, name, order.__next__, self._write, rng, self._round_trip, steps=steps)
 
     def _write(self, event: Event) -> None:
         self.events.append(event)
         self._network.trace.note(HERE.get(), "bank", event)
 
     async def finish(self) -> None:
-        """Make a transfer and an audit. Then wait until the members have ended all intents."""
+        """Make a teller's last calls. Then wait until the members have ended all intents."""
         HERE.set(AUDITOR)
         async with self._cluster.client(self._cluster.addresses, PATIENCE, self._rng) as kv:
             await self._teller(kv, self._rng).say_goodbye()
@@ -99,22 +131,12 @@ class Tellers(Holders):
 
     async def abort_a_deletion(self) -> None:
         """Let a transaction lose, shortly before its key expires. That must not be put off."""
-
-        def delete_once(_: object) -> dict[str, Delete]:
-            if not has_run.is_set():
-                has_run.set()
-                nursery.start_soon(kv.put, COMPARED, 1)
-                return {OFFER: Delete()}
-            return {}
-
-        has_run = trio.Event()
         async with self._cluster.client(self._cluster.addresses, PATIENCE, self._rng) as kv:
             await kv.put(COMPARED, 0)
             await kv.put(OFFER, 0, ttl=TTL)
             began = trio.current_time()
             await trio.sleep(0.85 * TTL)
-            async with trio.open_nursery() as nursery:
-                await kv.transact([OFFER, COMPARED], delete_once)
+            await transact_and_abort(kv, {OFFER: Delete()})
             await trio.sleep_until(began + 1.7 * TTL)
             if entry := await kv.get(OFFER):
                 self._observer.violated(f"an abort has prolonged the ttl of {entry}")
@@ -134,4 +156,35 @@ class Tellers(Holders):
             return [f"the members do not end the intents of {left}"]
         latest = self._latest().items()
         last = {key: to_entry(key, *each) for key, each in latest if key in KEYS and each[1]}
-        return [*check_bank(self.events, last)]
+        return [*check_bank(self.events, last), *self._check_fences(), *self._check_histories()]
+
+    def _check_fences(self) -> Iterator[str]:
+        """Yield the commits whose holder had lost the vault before all their intents were chosen.
+
+        This is stricter than the check of the events, which needs a call that has seen the loss.
+        """
+        chosen = self._observer.chosen
+        tokens = {each["call"]: each["token"] for each in self.events if each["event"] == "fenced"}
+        runs = {each["run"]: each for each in self.events if each["event"] == "ran"}
+        vault = [each for (key, _), each in sorted(chosen.items()) if key == VAULT]
+        for (key, ver), staged in chosen.items():
+            intent, outcome = intent_of(staged.proposal.value), chosen.get((key, ver + 1))
+            if (
+                not (key in ACCOUNTS and intent and outcome)
+                or outcome.proposal.value != intent.after
+            ):
+                continue
+            run = runs[Account(*to_entry(key, ver, intent.after).val).run]
+            if (token := tokens.get(run["call"])) is None:
+                continue
+            earlier = [each for each in vault if each.order < staged.order]
+            holder, *_ = to_queue(chosen[VAULT, token].proposal.value)
+            if (to_queue(earlier[-1].proposal.value) or [])[:1] != [holder]:
+                yield f"{STALE_HOLDER} {run} with the token {token}, after {earlier[-1]}"
+
+    def _check_histories(self) -> Iterator[str]:
+        """Yield the histories that have a write twice, or a tombstone that nobody has written."""
+        for each in (each for each in self.events if each["event"] == "history"):
+            for shown, ver in pairwise([-1, *each["vers"]]):
+                if written_at(self._observer, each["key"], ver, self._cluster.keep) <= shown:
+                    yield f"a history {PUT_BACK}: {each}"

@@ -90,6 +90,15 @@ CASES = {
         runs(3.0, "calls+changes+purges+standbys+pairs", brief=True),
         [*map(won_by_pair, ("set", "delete")), "purged"],
     ),
+    "fences hold and fail, and transactions that have won or lost are settled": (
+        100,
+        runs(4.0, "bank"),
+        [
+            f"bank {step}{end}"
+            for step in ("fenced", "settled transfer")
+            for end in ("", " without effect")
+        ],
+    ),
     "faults alone lead to pair votes": (80, runs(3.0, "calls+standbys", brief=True), [PAIR_VOTES]),
     "a geography alone leads to early Accepts": (
         20,

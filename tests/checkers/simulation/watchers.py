@@ -15,6 +15,7 @@ from paxoskv.limits import SILENCE_TIMEOUT
 from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 
+from .aborts import PUT_BACK, written_at
 from .cluster import Cluster
 from .network import Network
 from .observer import Observer, is_hidden
@@ -115,17 +116,25 @@ class Watcher:
         before = self._seen.get(entry.key)
         if before is not None and entry.ver <= before.ver:
             self.violations.append(f"{self._host} sees {entry} after {before}")
+        else:
+            self._check_is_written(entry, before)
         self._seen[entry.key] = entry
         chosen = self._observer.chosen[Instance(entry.key, entry.ver)].proposal
         if is_intent(chosen.value) or to_entry(entry.key, entry.ver, chosen.value) != entry:
             self.violations.append(f"{self._host} sees {entry}, but chosen is {chosen}")
+
+    def _check_is_written(self, entry: Entry, before: Entry | None) -> None:
+        """Check that somebody has written the key since the entry that was shown before."""
+        written = written_at(self._observer, entry.key, entry.ver, self._cluster.keep)
+        if written <= (before.ver if before else -1):
+            self.violations.append(f"{self._host} {PUT_BACK}: {entry} after {before}")
 
     def check(self) -> list[str]:
         """Return what is wrong, also that a newest version was not seen."""
         for key, ver in dict(sorted(self._observer.chosen)).items():
             seen = self._seen.get(key)
             is_watched = not is_hidden(key) and self._key in {key, None}
-            if not is_watched or (seen.ver if seen else -1) >= self._observer.written_at(key, ver):
+            if not is_watched or (seen.ver if seen else -1) >= written_at(self._observer, key, ver):
                 continue
             deleted = self._observer.chosen[Instance(key, ver)].proposal.value is None
             if deleted and self._key is None and (seen is None or seen.deleted):
