@@ -219,3 +219,14 @@ async def test_a_key_that_resembles_a_record_is_an_ordinary_one():
     async with cluster() as scene:
         await write(scene.kv, values)
         assert vals(await scene.kv.get_many(prefix="")) == {"a": 10, "b": 0} | values
+
+
+@pytest.mark.parametrize(("write", "times"), [(Put("mail"), 1), (Delete(), 9)])
+async def test_aborted_attempts_during_its_block_do_not_run_a_job_again(write, times):
+    async with cluster() as scene:
+        far = await scene.client()
+        await scene.kv.put("jobs/1", "mail")
+        async with scene.kv.claim("jobs/"):
+            for _ in range(times):
+                await scene.abort(far, {"jobs/1": write})
+        assert await scene.kv.get("jobs/1") is None

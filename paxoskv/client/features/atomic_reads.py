@@ -38,8 +38,8 @@ from paxoskv._base.tasks import both, map_concurrently
 from paxoskv.client.client import Client
 from paxoskv.intents import FIRST_PAUSE, PAUSE, STAGED_SERIALS, intent_of, is_intent, written_at
 from paxoskv.leases import INTENT
-from paxoskv.limits import DEFAULT_KEEP, MAX_COLUMN_KEYS
-from paxoskv.paxos.messages import Compacted, Proposal
+from paxoskv.limits import MAX_COLUMN_KEYS, MAX_KEY_BYTES
+from paxoskv.paxos.messages import NO_TOP, Compacted, Proposal
 from paxoskv.paxos.operation import (
     PROPOSER,
     SERIAL,
@@ -50,7 +50,7 @@ from paxoskv.paxos.operation import (
     to_known,
     value_of,
 )
-from paxoskv.paxos.purging import PURGED
+from paxoskv.paxos.purging import is_purged
 
 from .many import BYTES_PER_LOOK_UP, Pass, is_worth_a_page, joined, read_keys, read_pass
 
@@ -59,7 +59,6 @@ _Steps: TypeAlias = dict[str, list[Known] | None]
 
 _MAX_GAP: Final = 1024  # versions between two passes; so many reads take one round trip
 _MAX_SKIPS: Final = 4  # versions in a larger gap; each takes a round trip
-_PURGER: Final = PURGED.id.proposer
 _DROPPED: Final = b""  # stands for the value of a version of which only the winner is known
 _TOO_BUSY: Final = "keys that are purged or compacted before it can check them for transactions"
 
@@ -120,20 +119,21 @@ async def _read_with_pause(
     cut = max(len(keys) - 1, 0) // MAX_COLUMN_KEYS * MAX_COLUMN_KEYS
     head, keys = [await read_pass(client, keys[:cut], None, namespace)] if cut else [], keys[cut:]
     valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE
-    rights = client.cluster.rights
+    rights, all_keys = client.cluster.rights, [*keys, PAUSE]
     # Only a client that may read all keys gets the pause in the same page as its own.
     fits_page = len(keys) < MAX_COLUMN_KEYS and (rights is None or rights.may_read(""))
-    if prefix is None and PAUSE not in keys and (fits_page or not is_worth_a_page(client, keys)):
-        last = await read_keys(client, [*keys, PAUSE])
-        del last[PAUSE]
+    is_shared = prefix is None and (fits_page or not is_worth_a_page(client, all_keys))
+    if is_shared and PAUSE not in keys:
+        last = await read_keys(client, all_keys)
+        has_any = last.pop(PAUSE) is not None
     else:
         read = partial(read_pass, client, keys, prefix, namespace)
-        last, _ = await both(read, partial(has_transactions, client))
+        last, has_any = await both(read, partial(has_transactions, client))
     found = joined([*head, last])
     if found.is_of_one_moment:
         return found, False
     values = (each[VALUE] for each in found.values() if each)
-    if client.newest_known(PAUSE) or any(value[0] == INTENT for value in values if value):
+    if has_any or any(value[0] == INTENT for value in values if value):
         return found, True
     is_late = leases.now() > valid_until
     return found, is_late and await has_transactions(client)
@@ -165,7 +165,7 @@ def _shows_purge(old: Pass, new: Pass) -> bool:
     """
     if new.purges - old.purges or old.keys() - new.keys():
         return True
-    purged = (key for key, each in new.items() if each and each[PROPOSER] == _PURGER)
+    purged = (key for key, each in new.items() if each and is_purged(each))
     return any(old.get(key) != new[key] for key in purged)
 
 
@@ -183,10 +183,13 @@ async def _steps(client: Client, old: Pass, new: Pass) -> _Steps:
 async def _versions(client: Client, old: Pass, new: Pass, key: str) -> list[Known] | None:
     """Return a key's versions up to the second pass: those after the first, and an intent there."""
     first, last = old.get(key), new.get(key)
-    if last is None:  # a purge has taken it out of the prefix
+    if last is None or is_purged(last):
         return None if value_of(first) else []
-    # A key that is new under a purged prefix begins at an unknown version.
-    start = next_version(first) if key in old else max(last[VERSION] - DEFAULT_KEEP, 0)
+    # A key that is new under a purged prefix begins above the tombstone of its range.
+    purged = await _purged_at(client, key) if new.purges and key not in old else NO_TOP
+    if purged is None or purged >= last[VERSION]:
+        return None
+    start = max(next_version(first), purged)
     versions = [last]
     while versions[-1][VERSION] - start > _MAX_GAP:  # sets may have skipped most of them
         below = await client.find(key, versions[-1][VERSION])
@@ -199,17 +202,23 @@ async def _versions(client: Client, old: Pass, new: Pass, key: str) -> list[Know
     between = range(versions[-1][VERSION] - 1, start - 1, -1)
     read = await map_concurrently(partial(client.read, key, names_latest=False), between)
     for ver, chosen in zip(between, read, strict=True):
-        if key not in old and versions[-1][PROPOSER] == _PURGER:
-            break
         if isinstance(chosen, Proposal):
             versions.append(to_known(ver, chosen))
-        elif isinstance(chosen, Compacted):
-            if chosen.winner is None:
-                return None
+        elif isinstance(chosen, Compacted) and chosen.winner is not None:
             versions.append((ver, *chosen.winner, _DROPPED))
-    if key not in old and start > 0 and versions[-1][PROPOSER] != _PURGER:
-        return None
+        elif isinstance(chosen, Compacted) and ver != purged:
+            return None
+    if versions[-1][VERSION] == purged and not is_purged(versions[-1]):
+        return None  # the purge has kept this key, because a write had begun
     return [*([first] if first and is_intent(first[VALUE]) else []), *reversed(versions)]
+
+
+async def _purged_at(client: Client, key: str) -> int | None:
+    """Return the range version of a key, by reading an unused key beside it. None: that failed."""
+    if len(key.encode()) == MAX_KEY_BYTES:
+        return None
+    beside = await client.look_up("get", key + "\0", await client.begin(), waits=False)
+    return next_version(beside) - 1 if beside is None or is_purged(beside) else None
 
 
 def _transaction_of(known: Known) -> object:

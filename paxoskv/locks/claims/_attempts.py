@@ -25,8 +25,8 @@ from paxoskv.locks._lock import Contender
 from paxoskv.locks._queue import new_contender
 from paxoskv.locks.agents.agent import version_of
 from paxoskv.paxos.messages import NO_TOP
-from paxoskv.paxos.operation import PROPOSER, VALUE, VERSION, Known, to_known, value_of
-from paxoskv.paxos.purging import PURGED
+from paxoskv.paxos.operation import VALUE, VERSION, Known, to_known, value_of
+from paxoskv.paxos.purging import is_purged
 
 from .selection import Attempt, attempt_in
 
@@ -72,4 +72,4 @@ async def last_attempt(client: ClientView, name: str, seen: Known | None) -> Att
 
 
 def _is_purged(latest: Known | None) -> bool:
-    return latest is not None and latest[PROPOSER] == PURGED.id.proposer
+    return latest is not None and is_purged(latest)
