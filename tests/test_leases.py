@@ -9,9 +9,9 @@ import pytest
 from paxoskv import TooLarge, leases
 from paxoskv._base.arguments import check_ttl
 from paxoskv.errors import ProtocolError
-from paxoskv.leases import LEASED, alike, bare, lease_of, leased
+from paxoskv.leases import LEASED, bare, lease_of, leased
 from paxoskv.limits import LEASE_BYTES, MAX_ENCODED_VALUE_BYTES, MAX_TTL, MAX_VALUE_BYTES
-from paxoskv.values import encode_value, to_entry
+from paxoskv.values import alike, encode_value, to_entry
 
 FIVE = encode_value(5)
 

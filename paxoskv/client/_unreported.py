@@ -16,11 +16,10 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 
 from paxoskv.errors import Unavailable
-from paxoskv.leases import without_lease_id
 from paxoskv.limits import MAX_UNREPORTED_SETS
 from paxoskv.paxos.messages import ProposalId
 from paxoskv.paxos.operation import PROPOSER, SERIAL, VALUE, VERSION, Known, to_latest
-from paxoskv.values import to_entry
+from paxoskv.values import canonical, to_entry
 
 from .rounds.call import Call
 
@@ -129,4 +128,4 @@ def _id(own: Known) -> ProposalId:
 def _digest(own: Known) -> bytes | None:
     """Return a hash of a proposal's value and ttl, or None for a tombstone."""
     value = own[VALUE]
-    return value and blake2b(without_lease_id(value), digest_size=16).digest()
+    return value and blake2b(canonical(value), digest_size=16).digest()

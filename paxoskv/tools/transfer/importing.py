@@ -20,11 +20,11 @@ from paxoskv.client.client import NOTHING, Client, Computed
 from paxoskv.entry import Entry
 from paxoskv.errors import NoSpace, Unavailable
 from paxoskv.intents import RECORD
-from paxoskv.leases import alike, bare, lease_of, leased
+from paxoskv.leases import bare, lease_of, leased
 from paxoskv.limits import MIB
 from paxoskv.member.backup.table import Table
 from paxoskv.paxos.operation import PROPOSER, VALUE, VERSION, Known
-from paxoskv.values import decode_valid, encode_value, to_entry
+from paxoskv.values import alike, decode_valid, encode_value, to_entry
 
 from .holders import holder_of, lock_owner
 
@@ -147,7 +147,7 @@ class Importer:
         if alike(value, latest[VALUE]):
             return _Decision(KeyOutcome.UNCHANGED)
         if old.ttl is not None:
-            if bare(value) != bare(latest[VALUE]):
+            if not alike(bare(value), bare(latest[VALUE])):
                 return _Decision(KeyOutcome.SKIPPED, reason="it has another value with a TTL")
             # The export of a backup has shorter TTLs, so this is usual when a deletion is undone.
             if self._missing:
