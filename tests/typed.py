@@ -61,6 +61,8 @@ async def claim(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV)
         assert_type(await second.wait_lost(), bool)
     kv.claim("jobs/")(len)  # type: ignore[operator]
     kv.claim("jobs/", retry_delay=timedelta(minutes=1))
+    for each in kv, tasks, threads:
+        each.with_timeout(timedelta(1)).lock("l", ttl=timedelta(1), wait=timedelta(1))
     tasks.claim("jobs/", retry_delay=lambda n: timedelta(minutes=n))
     threads.claim("jobs/", retry_delay=lambda n: timedelta(minutes=n) if n > 1 else 0.5)
     with threads.claim("jobs/", wait=0) as third:

@@ -13,9 +13,9 @@ from inspect import iscoroutinefunction
 from numbers import Real
 from typing import TypeAlias
 
-from paxoskv._base.arguments import type_name
+from paxoskv._base.arguments import Seconds, in_seconds, type_name
 
-BackoffFunction: TypeAlias = Callable[[int, float], float]
+BackoffFunction: TypeAlias = Callable[[int, float], Seconds]
 """Maps the number of lost attempts, from 1, and the round-trip time to a pause; all in seconds."""
 
 
@@ -34,7 +34,7 @@ def pause_of(backoff: BackoffFunction, lost_attempts: int, round_trip: float) ->
     Raises:
         TypeError, ValueError: the result is not a number of seconds.
     """
-    result: object = backoff(lost_attempts, round_trip)
+    result = in_seconds(backoff(lost_attempts, round_trip))
     if isinstance(result, bool) or not isinstance(result, Real):
         raise TypeError(f"backoff must return a number of seconds, not {type_name(result)}")
     seconds = float(result)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import timedelta
 from functools import partial
 from typing import Any
 from unittest.mock import Mock
@@ -50,7 +51,7 @@ async def opposed(backoff: Any, **options: Any) -> AsyncIterator[tuple[KV, list[
 async def test_the_function_gives_the_pause_after_each_lost_ballot(
     autojump_clock: MockClock, write: str, fast: bool
 ) -> None:
-    backoff = Mock(return_value=1.5)
+    backoff = Mock(side_effect=[1.5, timedelta(seconds=1.5)])
     async with opposed(backoff, fast=fast) as (kv, members):
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
