@@ -10,7 +10,7 @@ from typing import Any, Self
 import trio
 
 from paxoskv import leases
-from paxoskv._base.arguments import check_int, check_optional_wait
+from paxoskv._base.arguments import Seconds, check_int, check_optional_wait
 from paxoskv._base.copying import Unpicklable
 from paxoskv.client.features.local_copy import LocalCopy, Versions
 from paxoskv.client.namespace import ClientView
@@ -108,7 +108,7 @@ class BaseMirror(Mapping[str, Any]):
         self._versions()
         return self._copy().revision
 
-    def _wait_arguments(self, timeout: float | None, after: int | None) -> tuple[int, float]:
+    def _wait_arguments(self, timeout: Seconds | None, after: int | None) -> tuple[int, float]:
         """Check the arguments of ``wait``, and return those of :meth:`.LocalCopy.wait`."""
         seconds, revision = check_optional_wait(timeout), self.revision
         if after is not None:
@@ -161,7 +161,7 @@ class Mirror(BaseMirror, Unpicklable):
             self._own.close()
 
     @trio.lowlevel.enable_ki_protection
-    async def wait(self, timeout: float | None = None, *, after: int | None = None) -> bool:
+    async def wait(self, timeout: Seconds | None = None, *, after: int | None = None) -> bool:
         """Wait until a value is added, changed or dropped. An outage does not end the wait.
 
         Args:
