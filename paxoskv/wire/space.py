@@ -9,12 +9,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxoskv._base.gateway_keys import is_reserved, may_be_marked, to_content
+from paxoskv._base.gateway_keys import is_reserved, marked_content
 from paxoskv.leases import bare, lease_of
 from paxoskv.limits import KIB
 from paxoskv.paxos.messages import Proposal
 from paxoskv.paxos.purging import PURGED
-from paxoskv.values import decode_or_none
 
 WAITING_LIST: Final = "#waiters-"
 """What follows the name of a semaphore in the key of its waiting list."""
@@ -53,5 +52,5 @@ def _is_heartbeat(old: bytes | None, new: bytes) -> bool:
 
 def names_session(value: bytes | None) -> bool:
     """Return whether a value is a lock of the gateway, held or in its lock-delay."""
-    content = to_content(decode_or_none(bare(value))) if value and may_be_marked(value) else None
-    return content is not None and bool(content.session or content.former)
+    content = marked_content(bare(value or b""))
+    return bool(content.session or content.former)
