@@ -34,7 +34,7 @@ def ask(connection: HTTPConnection, method: str, path: str, **headers: str) -> t
     ("options", "advice"),
     [
         ("--listen 0.0.0.0:0", "give --https-cert and --https-key"),
-        ("--listen localhost.example:0", "give --https-cert and --https-key"),
+        ("--listen localhost.example:0", "cannot look up localhost.example"),
         ("--listen [::]:0 --anonymous --https-cert a --https-key b", "use tokens"),
         ("--https-cert a", "give both"),
         ("--listen 0.0.0.0:0 --anonymous --insecure --https-cert a --https-key b", "cannot read a"),
