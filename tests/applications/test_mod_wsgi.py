@@ -223,18 +223,29 @@ async def test_a_request_that_times_out_has_its_stack_logged(site: Deployment) -
 
 
 TWO_REQUESTS = """
-import pathlib, threading, mod_wsgi, paxoskv.sync
+import threading, mod_wsgi, paxoskv.sync
 
 kv = paxoskv.sync.connect()
 stopping, both = threading.Event(), threading.Barrier(2)
-mod_wsgi.subscribe_shutdown(lambda *_, **__: threading.Timer(0.3, stopping.set).start())
+mod_wsgi.subscribe_shutdown(lambda *_, **__: threading.Timer(0.3, finish).start())
+
+def finish():
+    mod_wsgi.subscribe_events(stay_listed)  # after the client's own callback
+    stopping.set()
+
+def stay_listed(name, **_):
+    if name == "request_finished":
+        both.wait()
+        try:
+            kv.add("ended")
+        except SystemExit:  # the client is closed
+            pass
 
 def app(environ, start_response):
     if environ["PATH_INFO"] == "/wait":
         kv.add("begun")
         stopping.wait()
         kv.add("ended")
-        both.wait()
     start_response("200 OK", [])
     return [b"true"]
 """
