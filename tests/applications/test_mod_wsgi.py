@@ -223,7 +223,7 @@ async def test_a_request_that_times_out_has_its_stack_logged(site: Deployment) -
 
 
 TWO_REQUESTS = """
-import threading, mod_wsgi, paxoskv.sync
+import threading, mod_wsgi, paxoskv.sync, trio
 
 kv = paxoskv.sync.connect()
 stopping, both = threading.Event(), threading.Barrier(2)
@@ -238,7 +238,7 @@ def stay_listed(name, **_):
         both.wait()
         try:
             kv.add("ended")
-        except SystemExit:  # the client is closed
+        except (trio.ClosedResourceError, SystemExit):  # the latter in a daemon thread
             pass
 
 def app(environ, start_response):
