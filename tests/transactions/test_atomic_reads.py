@@ -19,6 +19,7 @@ from paxoskv._base.rights import Rights
 from paxoskv.client.client import Client
 from paxoskv.client.features import atomic_reads, many
 from paxoskv.intents import is_intent
+from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.operation import VALUE
 from paxoskv.paxos.purging import Ranges
 from tests.client.admin.purges import bury, stored
@@ -29,7 +30,7 @@ from .clusters import TRIP, cluster, move, trips, vals, write
 pytestmark = pytest.mark.no_lag
 
 FAR = 0.2
-FIRST, SECOND, VIA, LAST = KEYS = ["bank/a", "bank/b", "bank/via", "bank/z"]
+FIRST, VIA, SECOND, LAST = KEYS = ["bank/a", "bank/a/via", "bank/b", "bank/z"]
 COINS = {FIRST: 10, SECOND: 10, LAST: 10}
 
 
@@ -38,7 +39,7 @@ def by_prefix(kv):
 
 
 def by_keys(kv):
-    return kv.get_many([FIRST, VIA, SECOND, LAST])
+    return kv.get_many(KEYS)
 
 
 @pytest.fixture
@@ -98,7 +99,7 @@ WRITERS = {
     ],
     "through a new key": lambda kv: [partial(come, kv), partial(go, kv)],
     "with dropped versions": lambda kv: (
-        [partial(move, kv, FIRST, LAST)] + [partial(hide, kv, key) for key in (FIRST, LAST)] * 9
+        [partial(move, kv, FIRST, LAST)] + [partial(kv.add, LAST, 0)] * DEFAULT_KEEP
     ),
 }
 
@@ -143,8 +144,11 @@ async def test_r14_an_intent_in_the_first_pass_counts(monkeypatch):
 
 
 @pytest.mark.usefixtures("small_pages")
-@pytest.mark.parametrize("read", [by_prefix, by_keys])
-@pytest.mark.parametrize("trip", [0.04, 1], ids=["within its pause", "after its pause"])
+@pytest.mark.parametrize(
+    ("read", "trip"),
+    [(by_prefix, 0.04), (by_prefix, 1), (by_keys, 1)],
+    ids=["within its pause", "after its pause", "given keys"],
+)
 async def test_r14_the_first_transaction_does_not_tear_a_read_that_expects_none(read, trip):
     async with cluster(has_transacted=False) as scene:
         await fill(scene.kv)

@@ -98,15 +98,27 @@ async def test_a_dead_client_blocks_many_keys_no_longer_than_two():
 TOO_LARGE = "too large for this client's line"
 
 
-@pytest.mark.parametrize(("count", "timeout"), [(2, 3), (16, 10)], ids=["being sent", "expired"])
-async def test_a_transaction_that_is_too_large_for_its_line_says_so(monkeypatch, count, timeout):
+@pytest.mark.parametrize(
+    ("timeout", "outage"),
+    [(3, math.inf), (7, math.inf), (7, 6.5)],
+    ids=["being sent", "expired", "expired before an outage"],
+)
+async def test_a_transaction_that_is_too_large_for_its_line_says_so(monkeypatch, timeout, outage):
+    async def fail():
+        await trio.sleep(outage)
+        for member in scene.members[:2]:
+            member.stop()
+
     uplink = property(lambda _: 170_000 if SITE.get() else math.inf)  # the members' lines are fast
-    async with cluster() as scene:
+    async with cluster() as scene, trio.open_nursery() as nursery:
         monkeypatch.setattr(Member, "uplink", uplink, raising=False)
         kv = await scene.client(timeout=timeout, site="remote")
-        with pytest.raises(Unavailable, match=TOO_LARGE) as raised:
-            await write(kv, dict.fromkeys(WIDE[:count], bytes(960_000 // count)))
-        assert "one with 960,0" in str(raised.value)
+        nursery.start_soon(fail)
+        with pytest.raises(Unavailable) as raised:  # the first attempt takes 5.7 s
+            await write(kv, dict.fromkeys(WIDE[:16], bytes(60_000)))
+        nursery.cancel_scope.cancel()
+    is_blamed = TOO_LARGE in str(raised.value) and "960,048 bytes" in str(raised.value)
+    assert is_blamed == (outage > timeout), raised.value
 
 
 @pytest.mark.parametrize("step", [STAGED, VALIDATED])
