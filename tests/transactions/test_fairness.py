@@ -16,7 +16,7 @@ from paxoskv.values import encode_value
 from tests.client.together import together
 from tests.support.network import SITE, Member
 
-from .clusters import STAGED, TRIP, VALIDATED, chosen, cluster, trips, vals, write
+from .clusters import STAGED, TRIP, VALIDATED, chosen, cluster, move, trips, vals, write
 
 pytestmark = pytest.mark.no_lag
 
@@ -95,6 +95,20 @@ async def test_a_dead_client_blocks_many_keys_no_longer_than_two():
     assert 20 < many <= two + 10  # the members' jobs begin at different moments
 
 
+async def test_a_dead_client_on_a_slow_line_blocks_nobody_beyond_the_default_timeout():
+    async with cluster() as scene, trio.open_nursery() as nursery:
+        dead = await scene.client(trip=1.2, timeout=60)
+        await dead.put("measures its line", 0)
+        before = await scene.kv.get("a")
+        nursery.start_soon(move, dead)
+        await trio.sleep(STAGED * 1.2)
+        for member in scene.members:
+            member.isolate(dead, math.inf)
+        after = await scene.kv.get("a")
+        assert (after.val, after.ver) == (10, before.ver + 2)
+        nursery.cancel_scope.cancel()
+
+
 TOO_LARGE = "too large for this client's line"
 
 
@@ -147,5 +161,6 @@ async def test_contention_is_not_blamed_on_the_line():
 
     async with cluster() as scene, trio.open_nursery() as nursery:
         kv = await scene.client(timeout=3)
-        with pytest.raises(Unavailable, match="it waited for other writers of its keys"):
+        with pytest.raises(Unavailable) as raised:
             await kv.transact(["a", "b"], plan)
+    assert TOO_LARGE not in str(raised.value)

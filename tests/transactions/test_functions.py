@@ -66,6 +66,7 @@ REFUSED = {  # the calls, the key, the function, and the error with its text
     "None": ([by_update], "wallet", lambda old: old.clear(), TypeError, "returned None"),
     "None, new": ([by_update], "new", lambda old: old, TypeError, "returned None"),
     "None, deleted": ([by_update], "deleted", lambda old: old, TypeError, "returned None"),
+    "a write": ([by_update], "new", lambda _: Put(1), TypeError, "returned a Put.* use modify"),
     "updates a lock": ([by_update], "lock", lambda old: old + 1, TypeError, "lock that is in use"),
     "invalid update": ([by_update], "new", lambda _: uuid4(), TypeError, "UUID"),
 }
