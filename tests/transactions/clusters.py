@@ -103,6 +103,11 @@ async def cluster(n=3, *, has_transacted=True):
             jobs.cancel_scope.cancel()
 
 
+def keep_records_apart(monkeypatch):
+    """Let no two transactions draw the same slot, as two of twenty do in one of 22 runs."""
+    monkeypatch.setattr("paxoskv.transactions._transaction.RECORD_SLOTS", 2**60)
+
+
 def write(kv, values):
     return kv.transact(values, lambda _: {key: Put(val) for key, val in values.items()})
 

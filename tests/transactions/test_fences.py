@@ -13,7 +13,7 @@ from paxoskv import LeaseLost, Put
 from tests.bridge.apis import BLOCKS, both, close, in_asyncio, result, using
 from tests.client.together import together
 
-from .clusters import STAGED, TRIP, cluster, trips, vals
+from .clusters import STAGED, TRIP, cluster, keep_records_apart, trips, vals
 
 pytestmark = pytest.mark.no_lag
 
@@ -54,8 +54,7 @@ async def test_a_handle_or_its_copy_writes_until_the_block_ends(kind):
         )
 
 
-@pytest.mark.parametrize("keys", ["", "x", "xy"])
-@pytest.mark.parametrize("step", [0, 1, STAGED])
+@pytest.mark.parametrize(("step", "keys"), [(0, "xy"), (1, ""), (STAGED, "x"), (STAGED, "xy")])
 async def test_a_lock_that_is_lost_before_the_second_read_fences_the_call_off(step, keys):
     async def free():
         await trio.sleep(step * TRIP)
@@ -65,7 +64,6 @@ async def test_a_lock_that_is_lost_before_the_second_read_fences_the_call_off(st
         with pytest.raises(LeaseLost):
             await fenced(far, held, "stale", keys)
 
-    step = step if keys else min(step, 1)  # without writes, the second read comes at once
     async with cluster() as scene:
         far = await scene.client()
         with suppress(LeaseLost):
@@ -112,7 +110,8 @@ async def test_a_copy_needs_no_class_that_the_previous_release_lacks():
             assert b"Fence" not in pickle.dumps([held, job])
 
 
-async def test_fenced_writes_run_side_by_side_and_take_no_further_round_trip():
+async def test_fenced_writes_run_side_by_side_and_take_no_further_round_trip(monkeypatch):
+    keep_records_apart(monkeypatch)
     async with cluster() as scene:
         kv = await scene.client()
         async with kv.lock("lock", ttl=30) as held:

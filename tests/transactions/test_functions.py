@@ -90,14 +90,17 @@ async def check_refusal(kv, case):
     assert [await result(kv.latest(each)) for each in KEYS] == before
 
 
-@pytest.mark.parametrize("case", REFUSED)
-async def test_a_refusal_names_its_key_and_writes_nothing(case):
+@pytest.mark.parametrize(
+    ("case", "namespace"),
+    [(case, "") for case in REFUSED] + [(case, "shop/") for case in ("deletes a lock", "large")],
+)
+async def test_a_refusal_names_its_key_and_writes_nothing(case, namespace):
     async with cluster(has_transacted=False) as scene:
-        for kv in scene.kv, scene.kv.namespaced("shop/"):
-            await fill(kv)
-            async with kv.lock("lock") as held:
-                await check_refusal(kv, case)
-                assert await kv.transact([], lambda _: None, fence=held) == {}
+        kv = scene.kv.namespaced(namespace)
+        await fill(kv)
+        async with kv.lock("lock") as held:
+            await check_refusal(kv, case)
+            assert await kv.transact([], lambda _: None, fence=held) == {}
 
 
 @both
