@@ -43,8 +43,11 @@ async def _work(connect, kv, action: str, number: int) -> None:
         return
     await kv.put(_name(number), _VALUE)
     if number % _LEASE_INTERVAL == 0:
-        async with kv.lock(f"{PREFIX}locks/{number}", ttl=TIMEOUT):
+        async with kv.lock(f"{PREFIX}locks/{number}", ttl=TIMEOUT) as held:
             await kv.put(f"{_LEASED}{number}", number, ttl=1)
+            writes = {f"{_LEASED}{number}/{each}": paxoskv.Put(number, ttl=1) for each in "ab"}
+            await kv.transact([], lambda _: writes, fence=held)
+            await kv.get_many(writes)
     if number % _VISIT_INTERVAL == 0:
         async with connect() as visitor, visitor.keep(f"{_LEASED}kept/{number}", 1, ttl=TIMEOUT):
             pass
