@@ -4,7 +4,8 @@ An account holds its balance, the name of its last write, and whether it has a *
 second key, which transfers create and delete, so that purges have something to do. An account that
 has never been written has no key. A *cheque* is a key with an amount, which one transaction takes
 from an account, and another pays into any account. So it links the two, and is gone afterwards.
-Some transfers are fenced by the lock of the *vault*, which their teller may lose at any step.
+Some transfers are fenced by the lock of the *vault*, which their teller may lose at any step. Some
+also write the *sign*, a key without a meaning, on which blind sets take and skip their versions.
 
 :mod:`tests.checkers.linearizability.transactions` describes the events, which show for each call
 whether the keys record it once or not at all.
@@ -51,11 +52,12 @@ from .workload import SETTLE_TRIES
 ACCOUNTS: Final = [f"{BANK}{number}" for number in range(5)]
 NOTE: Final = "/note"
 CHEQUES: Final = [f"{BANK}{number}/cheque" for number in (1, 3)]
-KEYS: Final = [*ACCOUNTS, *(account + NOTE for account in ACCOUNTS), *CHEQUES]
+SIGN: Final = f"{BANK}2/sign"
+KEYS: Final = [*ACCOUNTS, *(account + NOTE for account in ACCOUNTS), *CHEQUES, SIGN]
 
 STEPS: Final = {
     "transfer": 6, "fenced": 2, "cheque": 2, "stamp": 1, "audit": 2, "update": 1,
-    "compare_and_set": 2, "read": 3, "get_many": 2, "get_prefix": 2,
+    "compare_and_set": 2, "read": 3, "get_many": 2, "get_prefix": 2, "overwrite": 1,
 }  # fmt: skip
 """How often a teller takes each, in proportion."""
 
@@ -213,14 +215,15 @@ class Teller:
         return is_done
 
     async def _hold_vault(self, tried: trio.Event) -> None:
-        """Hold the lock for some steps of a transaction, or for many. Then release or break it."""
+        """Hold the lock for some steps of a transaction, and release or break it; or for all."""
         rng, ttl = self.rng, 0.5 + 10 * self.round_trip
         with suppress(LeaseLost, LockTimeout, Unavailable, *self.tolerated):
             async with self.kv.lock(VAULT, ttl=ttl, wait=rng.choice((0, ttl / 2))) as held:
                 self._fence = pickle.loads(pickle.dumps(held))
                 self._fenced_off(held.token)
                 tried.set()
-                await trio.sleep(rng.uniform(0, rng.choice((3, 10, 100))) * self.round_trip)
+                trips = rng.choice((rng.uniform(0, 3), rng.uniform(0, 10), math.inf))
+                await trio.sleep(trips * self.round_trip)
                 if rng.random() < 0.3:
                     await self.kv.delete(VAULT)
                     self._fenced_off(held.token + 1)
@@ -261,7 +264,7 @@ class Teller:
 
         def move(seen: Mapping[str, Entry]) -> dict[str, Put | Delete]:
             run = self._ran(call, runs_in(seen, accounts), amounts)
-            writes: dict[str, Put | Delete] = {}
+            writes: dict[str, Put | Delete] = {SIGN: Put(run)} if has_sign else {}
             for key, amount in amounts.items():
                 old = account_of(seen.get(key))
                 if toggles := has_note and key == accounts[0]:
@@ -269,6 +272,7 @@ class Teller:
                 writes[key] = Put([old.balance + amount, run, old.has_note != toggles])
             return writes
 
+        has_sign = len(amounts) > 1 and self.rng.random() < 0.2
         listed = accounts[: self.rng.choice((1, 3, 3))]  # the function finds the others
         await kv.transact(listed, move, fence=fence)
         return True
@@ -309,6 +313,14 @@ class Teller:
                 return True
         return False
 
+    async def _overwrite(self, kv: KV, call: str) -> bool:
+        """Write the sign blindly, where a transaction may have its outcome by then, or above."""
+        seen = await kv.latest(SIGN)
+        await trio.sleep(self.rng.uniform(0, 8 * self.round_trip))
+        with suppress(VersionTaken):
+            await kv.set(SIGN, (seen.ver if seen else -1) + self.rng.choice((2, 2, 3, 9)), call)
+        return True
+
     async def _read(self, kv: KV, call: str) -> bool:
         """Read one account, by any of the calls that can."""
         key = self.rng.choice(ACCOUNTS)
@@ -326,10 +338,9 @@ class Teller:
         return True
 
     async def _get_many(self, kv: KV, call: str) -> bool:
-        """Read all keys, or some accounts."""
-        keys = self.rng.choice(
-            (KEYS, KEYS, ACCOUNTS, self.rng.sample(ACCOUNTS, self.rng.randint(1, 3)))
-        )
+        """Read all keys, or some. For one beside the vault, a limited client gets no page."""
+        some = self.rng.sample(ACCOUNTS, self.rng.randint(1, 3))
+        keys = self.rng.choice((KEYS, KEYS, [*ACCOUNTS, f"{VAULT}/unused"], ACCOUNTS, some))
         return self._gathered(call, keys, await kv.get_many(keys))
 
     async def _get_prefix(self, kv: KV, call: str) -> bool:

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import trio
 
-from paxoskv.client.client import Client, look_up
+from paxoskv.client.client import Client, look_up, past_intents
 
 DELAYED, STALLED = 0.1, 0.01
 """How many of a transaction's proposals are held up for a few round trips, and for long."""
@@ -27,7 +27,7 @@ MAX_STALL: Final = 2.0
 """For how many seconds at most. Most stalled transactions outlast their intents."""
 
 STAGGERED = 0.3
-"""How many look-ups and pages of ``get_many`` are held up. As many pages are short."""
+"""How many look-ups, pages and waits of ``get_many`` are held up. As many pages are short."""
 
 
 @contextmanager
@@ -54,23 +54,28 @@ def stalls(
             await trio.sleep(rng.uniform(0, 8 * round_trip))
         return await decide(client, *args, **options)
 
-    async def stagger(options: dict[str, Any]) -> None:
-        if not options.get("waits", True) and rng.random() < STAGGERED:
+    async def stagger(*, waits: bool = True, **_: object) -> None:
+        if not waits and rng.random() < STAGGERED:
             await trio.sleep(rng.uniform(0, rng.choice((8 * round_trip, 0.1))))
 
     async def late_look_up(shared: object, name: str, *args: Any, **options: Any) -> Any:
         if name == "get":
-            await stagger(options)
+            await stagger(**options)
         return await look_up(shared, name, *args, **options)
+
+    async def late_wait(shared: object, name: str, *args: Any) -> Any:
+        if name == "get":
+            await stagger(waits=False)
+        return await past_intents(shared, name, *args)
 
     async def late_page(client: Client, *args: Any, **options: Any) -> Any:
         if rng.random() < STAGGERED and not options.get("waits", True):
             options["limit"] = rng.randint(1, 4)
-        await stagger(options)
+        await stagger(**options)
         return await page(client, *args, **options)
 
     with (
         patch.multiple(Client, decide_at_once=stalled, page=late_page),
-        patch("paxoskv.client.client.look_up", late_look_up),
+        patch.multiple("paxoskv.client.client", look_up=late_look_up, past_intents=late_wait),
     ):
         yield

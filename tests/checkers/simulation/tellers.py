@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from itertools import pairwise
 from random import Random
 
@@ -12,6 +14,7 @@ import trio
 from bench.harness.simulated import replaced
 from paxoskv import KV, Delete
 from paxoskv._base.rights import Rights
+from paxoskv.client.features import atomic_reads, many
 from paxoskv.intents import PAUSE, RECORD_SLOTS, intent_of, is_intent
 from paxoskv.locks import to_queue
 from paxoskv.transactions import _transaction
@@ -26,6 +29,7 @@ from .clerks import COMPARED, transact_and_abort, work_as_clerk
 from .clients import PATIENCE
 from .cluster import Cluster
 from .holders import Holders
+from .interludes import read_with_interludes
 from .network import Network
 from .observer import Observer
 from .processes import HERE, Processes
@@ -39,7 +43,10 @@ TTL = 30.0
 AIM = 60
 """About how many calls each task makes while things fail, at most."""
 
-RUSH = {"transfer": 3, "cheque": 3, "stamp": 1, "update": 1}, {"get_many": 1, "get_prefix": 1}
+RUSH = (
+    {"transfer": 3, "cheque": 3, "stamp": 1, "update": 1, "overwrite": 1},
+    {"get_many": 1, "get_prefix": 1},
+)
 """With these steps, and no transaction that blocks its keys, many fit into one ``get_many``."""
 
 LIMITED = BANK, VAULT, QUEUE, COMPARED
@@ -49,6 +56,20 @@ SLOTS = 2, 4, RECORD_SLOTS
 """Among how many slots the tellers of a run choose for their records. With few, they collide."""
 
 STALE_HOLDER = "a stale holder has committed"
+
+
+@contextmanager
+def _with_low_limits(rng: Random) -> Iterator[None]:
+    """In some runs, let the few keys and versions of a bank be as many as those of a large one."""
+    batch = rng.choice((5, many.MAX_COLUMN_KEYS, many.MAX_COLUMN_KEYS))
+    with (
+        replaced(_transaction, "RECORD_SLOTS", rng.choice(SLOTS)),
+        replaced(many, "MIN_PAGE_KEYS", rng.choice((1, 3, len(KEYS) + 2))),
+        replaced(many, "MAX_COLUMN_KEYS", batch),
+        replaced(atomic_reads, "MAX_COLUMN_KEYS", batch),
+        replaced(atomic_reads, "_MAX_GAP", rng.choice((3, atomic_reads._MAX_GAP))),
+    ):
+        yield
 
 
 class Tellers(Holders):
@@ -83,7 +104,7 @@ class Tellers(Holders):
 
         with (
             stalls(self._rng, self._round_trip, on_stall, long="rush" not in self._work),
-            replaced(_transaction, "RECORD_SLOTS", self._rng.choice(SLOTS)),
+            _with_low_limits(self._rng),
         ):
             await super().run(nursery, until)
 
@@ -126,6 +147,9 @@ class Tellers(Holders):
         HERE.set(AUDITOR)
         async with self._cluster.client(self._cluster.addresses, PATIENCE, self._rng) as kv:
             await self._teller(kv, self._rng).say_goodbye()
+        await self._outwait_intents()
+
+    async def _outwait_intents(self) -> None:
         while self._open_intents():  # noqa: ASYNC110 - nothing announces it
             await trio.sleep(1)
 
@@ -140,6 +164,13 @@ class Tellers(Holders):
             await trio.sleep_until(began + 1.7 * TTL)
             if entry := await kv.get(OFFER):
                 self._observer.violated(f"an abort has prolonged the ttl of {entry}")
+
+    async def purge_amid_reads(self) -> None:
+        """Let transactions and purges happen between the pages of a reader."""
+        connect = partial(self._cluster.client, self._cluster.addresses, 3 * PATIENCE, self._rng)
+        async with connect() as reader, connect() as writer:
+            await read_with_interludes(reader, writer, self._rng, self._observer.violated)
+        await self._outwait_intents()
 
     def _latest(self) -> dict[str, tuple[int, bytes | None]]:
         chosen = sorted(self._observer.chosen.items())

@@ -14,6 +14,7 @@ from paxoskv.member.acceptor import watches
 from paxoskv.member.acceptor._expiring import Expiring
 from paxoskv.member.jobs import _intents
 from paxoskv.paxos.operation import VALUE, VERSION
+from paxoskv.paxos.purging import Ranges
 from paxoskv.transactions._attempt import Attempt
 from paxoskv.transactions._transaction import _Transaction
 from tests.checkers.chaos import broken_bank, stalls
@@ -207,9 +208,17 @@ def r14_get_many_takes_dropped_intents_for_plain_writes(right):
     return broken
 
 
-@bug(atomic_reads, "_shows_purge", RUSH.but(work="bank+rush+purges"), f"^{TORN}")
+PURGES = BANK.but(work="bank+interludes", seconds=0.5)
+
+
+@bug(atomic_reads, "_shows_purge", PURGES, f"^{TORN}")
 def r14_get_many_notices_no_purge(right):
     return lambda old, new: False
+
+
+@bug(Ranges, "digest", PURGES, f"^{TORN}")
+def r14_a_page_tells_of_no_purge(right):
+    return lambda self, prefix: min(right(self, prefix), 1)
 
 
 # --- What an aborted attempt puts back -------------------------------------------------
@@ -236,3 +245,13 @@ for _name, _module, _runs, _wrong in (
 @bug(_intents, "undoing", ABORTS, PUT_BACK)
 def a_member_puts_a_value_back_as_a_write(right):
     return lambda serial, written: serial
+
+
+@bug(claim, "_is_put_back", JOBS, "^a finished job runs again")
+def an_aborted_attempt_saves_a_finished_job(right):
+    return lambda latest, ver, successor: False
+
+
+@bug(claim, "_is_put_back", JOBS, "^a job is lost")
+def a_claim_deletes_the_job_that_a_transaction_has_put(right):
+    return lambda latest, ver, successor: latest[VERSION] > ver and latest[VALUE] is not None
