@@ -17,7 +17,9 @@ class Page(dict[str, _LatestT]):
             chosen, or one of them would show a vote.
         purges: what the members have said about the purges of the prefix. If a later page has a
             further item, keys may have been forgotten in between.
+        purged: the range versions under the prefix that any of those members has.
     """
 
     is_of_one_moment = False
     purges: frozenset[object] = frozenset()
+    purged: frozenset[int] = frozenset()

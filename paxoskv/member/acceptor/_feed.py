@@ -15,6 +15,7 @@ import trio
 
 from paxoskv._base.identity import new_id
 from paxoskv.limits import FEED_TIME
+from paxoskv.paxos.messages import NO_TOP
 from paxoskv.wire.messages import Follow
 
 MAX_FEED_KEYS: Final = 16_384
@@ -36,8 +37,9 @@ class Feed:
         self.offset = 0
         self.incarnation = new_id()
         self._dropped = 0  # the offset of the latest change that was evicted
-        # By key: the offset of its latest change, and its latest version. Ordered by offset.
-        self._keys: OrderedDict[str, tuple[int, int]] = OrderedDict()
+        # By key: the offset of its latest change, and its latest version, which is None once it
+        # is purged. Ordered by offset.
+        self._keys: OrderedDict[str, tuple[int, int | None]] = OrderedDict()
         self._until = 0.0  # when the feed ends, unless it is read again
 
     @property
@@ -47,15 +49,23 @@ class Feed:
 
     def add(self, key: str, latest: int) -> bool:
         """Record the latest version of a key, and return whether it is new to the feed."""
-        _, known = self._keys.get(key, (None, None))
-        if known == latest:
+        offset, known = self._keys.get(key, (0, NO_TOP))
+        if known == latest and offset:
             return False
+        if known is None:  # the new entry would hide that the key had changed before its purge
+            self._dropped = max(self._dropped, offset)
         self.offset += 1
         self._keys[key] = self.offset, latest
         self._keys.move_to_end(key)
         if len(self._keys) > MAX_FEED_KEYS:
-            _, (self._dropped, _) = self._keys.popitem(last=False)
+            _, (offset, _) = self._keys.popitem(last=False)
+            self._dropped = max(self._dropped, offset)
         return True
+
+    def on_purge(self, key: str) -> None:
+        """Record that a purge has forgotten a key."""
+        if key in self._keys:
+            self._keys[key] = self._keys[key][0], None
 
     def since(self, follow: Follow) -> list[tuple[int, str]] | None:
         """Return the keys that have changed since the follower's offset, ordered by offset.

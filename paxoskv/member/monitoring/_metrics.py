@@ -121,6 +121,11 @@ class Metrics(Collector):
             "How far back it can tell a delayed write whether it has happened.",
             self._host.winners.reach(),
         )
+        yield gauge(
+            "remembered_versions_seconds",
+            "How far back it can give a watch the versions that a key has dropped.",
+            self._host.watches.recent.reach(),
+        )
 
     def _usage(self) -> Iterator[Metric]:
         totals = self._host.counters.usage.totals

@@ -7,5 +7,5 @@ from paxoskv.wire.messages import AnyReply
 
 
 def in_previous_form(reply: AnyReply) -> AnyReply:
-    """Leave out what a page says about purges. Such a client would refuse the further field."""
-    return reply._replace(purges=0) if type(reply) is ColumnPage else reply
+    """Leave out what a page says about purges. Such a client would refuse the further fields."""
+    return reply._replace(purges=0, purged=()) if type(reply) is ColumnPage else reply

@@ -11,6 +11,7 @@ the number of the decided step only rises.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
@@ -77,10 +78,15 @@ def split(keys: Keys, request: Purge) -> tuple[Purge | None, Purge]:
     return None, request
 
 
-def purge(keys: Keys, request: Purge) -> list[str]:
+def purge(
+    keys: Keys, request: Purge, on_forget: Callable[[str, Key], None] | None = None
+) -> list[str]:
     """Raise the version of a range, and erase the records that it makes needless.
 
     This visits every record of the range, so :func:`split` the request first.
+
+    Args:
+        on_forget: is called with each of those records before it changes.
 
     Returns:
         The keys that were not dead here, because this acceptor has missed their deletion.
@@ -92,7 +98,9 @@ def purge(keys: Keys, request: Purge) -> list[str]:
     # A kept key needs a record even if this acceptor has never heard of it.
     exempt = {name: batch.pop(name) if name in batch else keys.get(name) for name in kept}
     missed = [name for name, key in batch.items() if not is_dead(key)]
-    for key in batch.values():
+    for name, key in batch.items():
+        if on_forget is not None:
+            on_forget(name, key)
         mark_purged(key, ver)
     # After a crash, the raised range would delete a kept key that has no rows. So write such keys.
     batch |= {
