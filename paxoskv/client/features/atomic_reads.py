@@ -92,11 +92,15 @@ async def read_many(client: Client, keys: list[str], prefix: str | None, namespa
         marks, base = base, await read()
     deadline = await client.begin()
     while not base.is_of_one_moment:
+        has_intents = any(is_intent(value_of(each)) for each in base.values())
         base = await _past_intents(client, base)
-        earlier, is_purging = await _steps(client, marks, base), _shows_purge(marks, base)
-        if not (earlier or is_purging):
+        is_purging, since_marks = _shows_purge(marks, base), partial(_steps, client, marks, base)
+        if has_intents or is_purging:  # the third pass is needed anyway, so it begins at once
+            earlier, marks = await both(since_marks, read)
+        elif earlier := await since_marks():
+            marks = await read()
+        else:
             break
-        marks = await read()
         if marks.is_of_one_moment:
             return marks
         later = await _steps(client, base, marks)
