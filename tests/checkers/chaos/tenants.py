@@ -128,9 +128,8 @@ class Tenants:
     async def _add(self, kv: KV, ledger: Ledger) -> None:
         amount = ledger.begin()
         required = ledger.counted | amount
-        ttl = 0.01 if ledger.counted else None  # a counter that exists must stay permanent
         try:
-            ledger.returned(await kv.add(ledger.key, amount, ttl=ttl), required)
+            ledger.returned(await kv.add(ledger.key, amount), required)
             self._done["added"] += 1
         except Unavailable as error:
             while True:
