@@ -14,6 +14,7 @@ caller gets an error.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from heapq import nsmallest
 from typing import Final
 
@@ -49,7 +50,8 @@ class EveryOfPrefix(EveryVersion):
         super().__init__(whole, namespace, after or {})
         self._following, self._prefix = AllKeysWatch(client, prefix, self._at), prefix
         self._is_loading = after is None  # until then, a key begins with its current entry
-        self._unconfirmed = {**self._at}  # those of `after` that no member has shown yet
+        # The versions of `after` that no member has shown yet. The prefix may be from an error.
+        self._unconfirmed = {key: ver for key, ver in self._at.items() if key != prefix}
         self._is_handled: dict[int, bool] = {}  # by range version; if not, the caller is told
         self._passed: set[int] = set()  # the versions that are handled once no key is behind
         self._untold: int | None = None  # a version of which the caller is still to be told
@@ -60,7 +62,7 @@ class EveryOfPrefix(EveryVersion):
         following = self._following
         with naming(f"watch_prefix {self._prefix!r}"):
             for ver in sorted(following.purged - self._is_handled.keys()):
-                self._on_purge(ver, is_handled=await self._has_evidence(ver))
+                await self._judge_purge(ver)
             following.purged.clear()
         if following.is_complete:
             self._is_loading = False
@@ -128,17 +130,24 @@ class EveryOfPrefix(EveryVersion):
         highest = max(self._is_handled)
         self._maybe_purged = [key for key, at in self._at.items() if at <= highest]
 
-    async def _has_evidence(self, ver: int) -> bool:
-        """Return whether the watch has come to a key that begins above a range version."""
-        if ver < _FIRST_LOSSY:
-            return True
+    async def _judge_purge(self, ver: int) -> None:
+        """Look for evidence that a range version is handled, or that the caller knows it is not."""
 
-        async def begins_above(key: str) -> bool:
+        async def begins_there(key: str) -> bool:
             return await self._whole.read(self._namespace + key, ver, names_latest=False) == PURGED
 
-        later = (key for key, at in self._at.items() if at > ver)
-        witnesses = nsmallest(_MAX_WITNESSES, later, key=self._at.__getitem__)
-        return any(await map_concurrently(begins_above, witnesses))
+        async def has_witness(keys: Iterable[str]) -> bool:
+            witnesses = nsmallest(_MAX_WITNESSES, keys, key=self._at.__getitem__)
+            return any(await map_concurrently(begins_there, witnesses))
+
+        positions = self._at.items()
+        is_handled = ver < _FIRST_LOSSY or await has_witness(k for k, at in positions if at > ver)
+        # The caller gets the purge's own tombstone only with an error.
+        was_told = not is_handled and await has_witness(k for k, at in positions if at == ver)
+        untold = self._untold
+        self._on_purge(ver, is_handled=is_handled)
+        if was_told:
+            self._untold = untold
 
     def _is_forgettable(self, key: str, latest: Known) -> bool:
         """Return whether a key is purged, and all its changes have been delivered."""
