@@ -39,6 +39,6 @@ def features(only: tuple[str, ...], values: tuple[str, ...], keys: tuple[int, ..
     legend = paragraph(
         "CPU time in µs: that of the caller or the gateway + that of all three members. There is "
         f"one call for {KEYS_PER_CALL} keys. The command's time for a call includes its start; "
-        "that for a key does not."
+        "that for a key or a change does not."
     )
     click.echo("\n\n".join(["\n".join(lines), legend, measured_on(describe())]))

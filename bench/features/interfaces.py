@@ -33,7 +33,7 @@ class Blocking:
     wrapped: Any
 
     def __getattr__(self, name: str) -> Callable[..., Blocking]:
-        return lambda *arguments: Blocking(getattr(self.wrapped, name)(*arguments))
+        return lambda *args, **options: Blocking(getattr(self.wrapped, name)(*args, **options))
 
     def __await__(self) -> Generator[None, None, Any]:
         yield from ()

@@ -32,6 +32,9 @@ ITEMS: Final = {"small": 0, "3KB": 85}
 KEYS_PER_CALL: Final = 20
 """A feature of single calls makes one for this many keys, since calls cost much more."""
 
+MOST_CHANGES: Final = 2000
+"""The longest backlog of a watch. The members must still remember its first change."""
+
 WRITERS: Final = 64
 """How many tasks write the keys that a feature needs."""
 
@@ -42,7 +45,7 @@ MOST_PAUSES: Final = 100
 
 
 class Cost(NamedTuple):
-    """Microseconds of CPU time for each key or call."""
+    """Microseconds of CPU time for each key, call or change."""
 
     caller: float
     members: float
@@ -103,6 +106,17 @@ class _Survey:
             for _ in range(WRITERS):
                 nursery.start_soon(write)
 
+    async def _change(self, *datas: Data) -> None:
+        async def write(data: Data, key: str, hosts: list[str]) -> None:
+            await kv.put(key, None)
+            for host in hosts:
+                await kv.put(key, data.values[host])
+
+        async with open_kv(self.addresses, timeout=TIMEOUT) as kv, trio.open_nursery() as nursery:
+            for data in datas:
+                for key, hosts in data.changes().items():
+                    nursery.start_soon(write, data, key, hosts)
+
     def _members_time(self) -> float:
         """Wait until the members rest, since they work on after a reply. Return their CPU time."""
         used = _cpu_time(*self.members)
@@ -117,6 +131,8 @@ class _Survey:
         count = self.keys
         if feature.unit == "call":
             count = 1 if interface == "command" else max(count // KEYS_PER_CALL, 1)
+        elif feature.unit == "change":
+            count = min(count, MOST_CHANGES)
         if feature.keys == "shared":
             data, warm_up = self._data("shared/", count), self._data("shared/", 1)
             warm_up.prefix = warm_up.first
@@ -125,6 +141,8 @@ class _Survey:
             warm_up = self._data(f"warm-up/{name}/{interface}/", 1)
         if feature.keys == "own":
             trio.run(self._fill, warm_up, data)
+        elif feature.keys == "busy":
+            trio.run(self._change, warm_up, data)
         clock = partial(_cpu_time, self.gateway.pid) if interface == "gateway" else _own_time
 
         async def timed(client: object) -> Cost:

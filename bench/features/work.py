@@ -1,4 +1,4 @@
-"""The features. Each function returns how many of its keys or calls had the right result."""
+"""The features. Each function returns how many keys, calls or changes had the right result."""
 
 from __future__ import annotations
 
@@ -19,6 +19,9 @@ from .interfaces import Command, Gateway
 WATCH_DELAY: Final = 0.005
 """Seconds before a watched key changes. A watcher that came after the change would only read."""
 
+BUSY_KEYS: Final = 4
+"""How many keys share the changes for a watch that skips none."""
+
 
 @dataclass
 class Data:
@@ -31,6 +34,11 @@ class Data:
     def __post_init__(self) -> None:
         self.first = next(iter(self.values))
         self.texts = {key: json.dumps(val) for key, val in self.values.items()}
+
+    def changes(self) -> dict[str, list[str]]:
+        """Return a few busy keys, each with the keys whose values it gets after its version 0."""
+        hosts = [*self.values]
+        return {key: hosts[number::BUSY_KEYS] for number, key in enumerate(hosts[:BUSY_KEYS])}
 
     def change_soon(self, host: str) -> None:
         """Give the first key the value of the key ``host``."""
@@ -104,6 +112,28 @@ async def _watch(kv: KV, data: Data) -> int:
     return right
 
 
+async def _watch_every(kv: KV, data: Data) -> int:
+    right = 0
+    for key, hosts in data.changes().items():
+        watch = kv.watch(key, 0, every=True)
+        right += sum([(await anext(watch)).val["host"] == host for host in hosts])
+    return right
+
+
+async def _watch_prefix_every(kv: KV, data: Data) -> int:
+    hosts = {key: iter(each) for key, each in data.changes().items()}
+    watch = kv.watch_prefix(data.prefix, dict.fromkeys(hosts, 0), every=True)
+    entries = [await anext(watch) for _ in data.values]
+    return sum(entry.val["host"] == next(hosts[entry.key]) for entry in entries)
+
+
+def _command_watch_every(command: Command, data: Data) -> int:
+    return sum(
+        command.run("watch", key, "--every", "--after=0", f"--limit={len(hosts)}").count('"host"')
+        for key, hosts in data.changes().items()
+    )
+
+
 def _command_watch_prefix(command: Command, data: Data) -> int:
     limit = f"--limit={len(data.values)}"
     return command.run("watch", "--prefix", data.prefix, limit).count("\n")
@@ -149,12 +179,13 @@ class Feature(NamedTuple):
 
     Attributes:
         unit: what the time is divided by. For a call, the command starts one process.
-        keys: whether it reads the keys that all readers share, changes its own, or writes new ones.
+        keys: whether it reads the keys that all readers share, changes its own, writes new ones, or
+            reads the :meth:`Data.changes` of busy ones.
         empties: whether no key may be left afterwards.
     """
 
-    unit: Literal["key", "call"]
-    keys: Literal["shared", "own", "new"]
+    unit: Literal["key", "call", "change"]
+    keys: Literal["shared", "own", "new", "busy"]
     python: Callable[[KV, Data], Coroutine[Any, Any, int]] | None = None
     empties: bool = False
 
@@ -176,6 +207,8 @@ FEATURES: Final = {
     "lock": Feature("call", "new", _lock),
     "claim": Feature("call", "own", _claim, empties=True),
     "watch": Feature("call", "own", _watch),
+    "watch_every": Feature("change", "busy", _watch_every),
+    "watch_prefix_every": Feature("change", "busy", _watch_prefix_every),
 }
 """The features, in the order in which they are measured."""
 
@@ -191,6 +224,7 @@ COMMAND: Final[dict[str, Callable[[Command, Data], int]]] = {
     "delete_prefix": _command_delete,
     "lock": lambda cli, data: cli.spawn("lock", data.first, "echo", "held").count("held"),
     "watch": _command_watch,
+    "watch_every": _command_watch_every,
 }
 
 GATEWAY: Final[dict[str, Callable[[Gateway, Data], int]]] = {

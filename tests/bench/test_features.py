@@ -21,7 +21,8 @@ def test_each_feature_is_measured_through_the_interfaces_that_have_it() -> None:
         **dict.fromkeys(["get", "put", "scan", "keys", "delete_prefix", "lock", "watch"], ALL),
         **dict.fromkeys(["get_many", "get_many_prefix", "mirror", "transact", "claim"], PYTHON),
         **{name: {"command"} for name in ["export", "import", "backup"]},
-        "watch_prefix": PYTHON | {"command"},
+        **dict.fromkeys(["watch_prefix", "watch_every"], PYTHON | {"command"}),
+        "watch_prefix_every": PYTHON,
     }
     times = [time for row in cells.values() for cell in row.values() for time in cell.split(" + ")]
     assert "0" not in times, "a clock has missed the work"
