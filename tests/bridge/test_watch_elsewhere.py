@@ -5,10 +5,15 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
+from types import ModuleType
+from typing import Any
 
 import pytest
 
-from paxoskv import Entry, aio, sync
+from paxoskv import Compacted, Entry, aio, sync
+
+from .apis import both, in_asyncio, result, using
+from .scripts import run
 
 
 @pytest.mark.parametrize("prefix", [False, True])
@@ -49,3 +54,45 @@ def test_asyncio_watches(paxoskv_cluster: sync.LocalCluster, prefix: bool) -> No
             assert await following == written
 
     asyncio.run(asyncio.wait_for(follow(), 10))
+
+
+@both
+@pytest.mark.parametrize("prefix", [False, True])
+@in_asyncio
+async def test_every_change_arrives_or_the_watch_says_so_and_continues(
+    paxoskv_cluster: sync.LocalCluster, api: ModuleType, prefix: bool
+) -> None:
+    async def take() -> Any:
+        return await asyncio.wait_for(anext(watch), 10) if api is aio else watch.next(timeout=10)
+
+    async with using(api.open_kv(paxoskv_cluster.addresses)) as kv:
+        large = bytes(100_000)  # members do not remember it
+        written = [await result(kv.put("foo", val)) for val in (0, large, *range(18))]
+        for after in (0, 1):
+            start = ("f", {"foo": after}) if prefix else ("foo", after)
+            watch = (kv.watch_prefix if prefix else kv.watch)(*start, every=True)
+            if after == 0:
+                with pytest.raises(Compacted) as raised:
+                    await take()
+                assert raised.value.latest == await take() == written[-1]
+        assert [await take() for _ in range(18)] == written[2:]
+
+
+@pytest.mark.heavy
+def test_a_watch_skips_no_change_in_a_forked_child(paxoskv_cluster: sync.LocalCluster) -> None:
+    script = """
+        from paxoskv import sync
+
+        def show():
+            print(*(watch.next(timeout=5).val for _ in range(3)))
+
+        kv = sync.connect(timeout=30)
+        kv.put("a", 0)
+        watch = kv.watch("a", every=True)
+        next(watch)
+        for val in 1, 2, 3:
+            kv.put("a", val)
+        join(fork(show))
+        show()
+    """
+    assert run(script, paxoskv_cluster.addresses).splitlines() == ["1 2 3", "1 2 3"]

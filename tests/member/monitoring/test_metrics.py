@@ -166,6 +166,24 @@ async def test_the_reach_of_the_winners_grows_until_the_table_is_full(
         assert 3 <= scrape(server).samples["remembered_winners_seconds"] <= 7
 
 
+async def test_the_reach_of_the_versions_stays_below_a_minute_and_falls_if_writes_fill_the_table(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leases, "now", trio.current_time)
+    monkeypatch.setattr("paxoskv.member.acceptor._recent._GENERATION_BYTES", 1000)  # three entries
+    async with network(1) as (member,), open_kv([member.address]) as kv:
+        server, reaches = Server(member.host), []
+        for _ in range(10):
+            reaches.append(round(scrape(server).samples["remembered_versions_seconds"]))
+            await trio.sleep(11)
+            member.host.watches.sweep()
+        assert reaches == [0, 11, 22, 33, 44, 55, 33, 44, 55, 33]
+        for number in range(20):
+            await kv.put("key", number)
+            await trio.sleep(1)
+        assert 1 <= scrape(server).samples["remembered_versions_seconds"] <= 7
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="they are read from /proc")
 async def test_the_process_has_its_metrics_under_both_names() -> None:
     lines = Exposition().page().body.decode().splitlines()
