@@ -19,6 +19,7 @@ TTL = 600
 
 JOBS = [f"jobs/{number}" for number in range(8)]
 DATA = {"k": 10, "p/a": 0, "p/b/c": 0}
+BACKLOG, VERSIONS = ["p/dropped", "p/kept"], 4
 MINE = 1000
 """Rivals add 1 to "k". Any other change of that key is the write under test."""
 
@@ -55,6 +56,30 @@ class Caller:
             item = await anext(self.source)
             self.seen.append(getattr(item, "key", item))
         assert sorted(self.seen) == expected, "an iterator has lost or repeated an item"
+
+
+async def read_backlog(c, watch, prefix, first=0):
+    """Continue a watch with ``every=True`` where it was stopped, until it has had all changes."""
+    if c.source is None:
+        c.source = watch
+    keys = [key for key in BACKLOG if key.startswith(prefix)]
+    wanted = [(key, ver) for key in keys for ver in range(first, VERSIONS)]
+    wanted += [("p/late", 0)] * "p/late".startswith(prefix)
+    while len(c.seen) < len(wanted):
+        entry = await anext(c.source)
+        if entry.key in {*BACKLOG, "p/late"}:
+            c.seen.append((entry.key, entry.ver))
+    by_key = sorted(c.seen, key=lambda each: each[0])
+    assert by_key == sorted(wanted), "a watch has lost, repeated or reordered a change"
+
+
+async def leave_backlog(kv):
+    """Write ``VERSIONS`` versions of each key. Only the members' memory keeps most of the first."""
+    for key in BACKLOG:
+        for ver in range(VERSIONS - 1):
+            await kv.set(key, ver, ver)
+        await kv.delete(key)
+    await kv.compact(BACKLOG[0])
 
 
 async def count(c):
@@ -194,7 +219,17 @@ BESIDE_TRANSACTIONS = {
 }
 """These take further passes: the cluster has had a transaction, and the rivals make more."""
 
-USES = WRITES | BLOCKS | KEEPS | NEW_KEY | OTHERS | BESIDE_TRANSACTIONS
+WITH_BACKLOG = {
+    "watch of every change": lambda c: read_backlog(
+        c, c.kv.watch(BACKLOG[0], 0, every=True), BACKLOG[0], first=1
+    ),
+    "watch_prefix of every change": lambda c: read_backlog(
+        c, c.kv.watch_prefix("p/", after={}, every=True), "p/"
+    ),
+}
+"""These begin after :func:`leave_backlog`."""
+
+USES = WRITES | BLOCKS | KEEPS | NEW_KEY | OTHERS | BESIDE_TRANSACTIONS | WITH_BACKLOG
 WITHOUT_CLIENT = {"open_kv", "cluster_status", "open_proposer"}
 """These calls open their own connections, on trio."""
 

@@ -43,6 +43,14 @@ async def _with_value(name, kv) -> None:
     await _call(name, kv)
 
 
+async def _with_backlog(kv, watch) -> None:
+    """Take the first of two changes, so that the watch ends with the second in its queue."""
+    before = await result(kv.put("k", 0))
+    for val in 1, 2:
+        await result(kv.put("k", val))
+    await _finish(watch(before.ver))
+
+
 async def _fail_job(kv) -> None:
     """Fail a job. It is a new one each time, because the backoff of one job would grow."""
     try:
@@ -68,6 +76,12 @@ USES = (
         "transact that writes": _write_both,
         "transact with a fence": lambda kv: _finish(
             kv.lock("lock", ttl=TTL), lambda held: _write_both(kv, held)
+        ),
+        "watch of every change": lambda kv: _with_backlog(
+            kv, lambda ver: kv.watch("k", ver, every=True)
+        ),
+        "watch_prefix of every change": lambda kv: _with_backlog(
+            kv, lambda ver: kv.watch_prefix("k", after={"k": ver}, every=True)
         ),
         "Held.set": lambda kv: _finish(kv.keep("kept", 1, ttl=TTL), lambda held: held.set(2)),
         "Mirror.wait": lambda kv: _finish(kv.mirror("k"), lambda copy: copy.wait(0.001)),

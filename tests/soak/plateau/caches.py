@@ -10,6 +10,7 @@ from __future__ import annotations
 from paxoskv import limits
 from paxoskv.client._version_cache import MAX_VERSION_CACHE_BYTES
 from paxoskv.member.acceptor._feed import MAX_FEED_KEYS
+from paxoskv.member.acceptor._recent import MAX_RECALL_BYTES
 from paxoskv.member.storage._rocks import MAX_WRITE_BUFFERS
 from paxoskv.member.storage.changelog import MAX_LOG_BYTES, MAX_RECENT_BYTES
 from paxoskv.member.storage.keys import MAX_HOT_BYTES
@@ -33,6 +34,7 @@ def unfilled(created: int, deleted: int) -> dict[str, float]:
         "recent keys": created * entry / (2 * MAX_HOT_BYTES),
         "dirty keys": created / (2 * limits.MAX_DIRTY_KEYS),
         "the feed": created / MAX_FEED_KEYS,
+        "remembered versions": created * entry / MAX_RECALL_BYTES,
         "winners": created * KEY_BYTES / MAX_WINNER_BYTES,
         "write buffers": created * entry / (MAX_WRITE_BUFFERS * limits.WRITE_BUFFER_BYTES),
         "the block cache": deleted * entry / limits.MAX_CACHE_BYTES,
