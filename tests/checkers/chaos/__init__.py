@@ -17,6 +17,7 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - the status shows a newcomer's progress, and each line of a JSON log is one object;
 - the members finish a reconfiguration whose command was killed;
 - watches and mirrors catch up and leak nothing, and every TTL expires;
+- a watch with `every=True` delivers each acknowledged change once and in order, or raises;
 - over HTTP, a lock never has two holders, no ``cas`` is lost, no listing is torn, no blocking
   query misses a change, and the keys of ended sessions are deleted without a reader;
 - a read-only client is part of that history, and is denied every write;
@@ -36,7 +37,8 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 the asyncio API. :mod:`.cluster` replaces members, and :mod:`.strays` is another cluster.
 :mod:`.gateways` serve the :mod:`.http_clients`, who must notice a :mod:`.broken_gateway`.
 :mod:`.bank` has the transactions, which :mod:`.stalls` holds up. :mod:`.broken_member`,
-:mod:`.broken_client` and :mod:`.broken_bank` have further bugs that a run must find.
+:mod:`.broken_client`, :mod:`.broken_bank` and :mod:`.broken_audit` have further bugs that a run
+must find. :mod:`.audit` watches every change.
 :mod:`.nemesis` causes the faults, :mod:`.checks` is what must hold afterwards, :mod:`.summary`
 prints the result, and :mod:`.run` is all of it.
 

@@ -137,7 +137,7 @@ def _run_seed(
     finally:
         if keep is not None:
             keep.mkdir(parents=True, exist_ok=True)
-            for suffix in ("jsonl", "holds", "permanent", "bank", "log"):
+            for suffix in ("jsonl", "holds", "permanent", "bank", "audit", "log"):
                 for path in scratch.glob(f"*.{suffix}"):
                     shutil.copy(path, keep)
         if has_failed:

@@ -38,6 +38,7 @@ class Feature(StrEnum):
     GEOGRAPHY = "geography"  # members and clients stand in regions; other delays add to that
     LATE_WRITES = "late-writes"  # writes time out, and are settled once their version is dropped
     BANK = "bank"  # transactions move money between accounts, which plain calls use too
+    AUDIT = "audit"  # the clients watch each other's writes with `every=True`
 
 
 Features = frozenset[Feature]

@@ -22,6 +22,9 @@ QUEUE = "~queue/"
 BANK = "~bank/"
 """The prefix of the keys that transactions write."""
 
+AUDIT = "~audit/"
+"""The prefix of the keys whose every change is watched."""
+
 VAULT = "~vault"
 """The lock that fences some of them."""
 

@@ -18,13 +18,13 @@ from paxoskv.client.admin import purging
 from paxoskv.client.admin.decisions import end_step
 from paxoskv.client.client import Client
 
-from .keys import BANK, EXPIRING, HTTP, LOCK, PERMANENT, QUEUE, SEMAPHORE, UNRECORDED
+from .keys import AUDIT, BANK, EXPIRING, HTTP, LOCK, PERMANENT, QUEUE, SEMAPHORE, UNRECORDED
 from .tenants import NAMESPACE
 
 JOBS = f"{UNRECORDED}jobs/"
 """The prefix of the keys that only this module writes."""
 
-OTHERS = LOCK, SEMAPHORE, EXPIRING, PERMANENT, HTTP, NAMESPACE, QUEUE, BANK
+OTHERS = LOCK, SEMAPHORE, EXPIRING, PERMANENT, HTTP, NAMESPACE, QUEUE, BANK, AUDIT
 """Prefixes of other workloads, whose own checks must hold under purges."""
 
 

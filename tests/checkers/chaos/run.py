@@ -25,7 +25,7 @@ from tests.checkers.linearizability.history import (
 from tests.checkers.linearizability.holds import Hold, check_holds, check_permits, holds
 from tests.checkers.linearizability.versions import check
 
-from . import bank, checks
+from . import audit, bank, checks
 from .backups import Backups
 from .claims import check_claims
 from .client import Spec
@@ -193,6 +193,8 @@ async def run(
     jobs = [*read_events(sorted(scratch.glob("*.jobs")))]
     steps.update(f"jobs {each['event']}" for each in jobs)
     steps.update(bank.counts(read_events(scratch.glob("*.bank"))))
+    audited = [*read_events(sorted(scratch.glob("*.audit")))]
+    steps.update(audit.counts(audited))
     steps["backups"] = len(backups.made)
     if not interrupted.is_set():
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
@@ -202,6 +204,7 @@ async def run(
         problems += check_holds(held)
         problems += check_permits(held, SEMAPHORE, PERMITS)
         problems += check_claims(jobs)
+        problems += audit.check_audit(audited, has_purges=Feature.PURGES in features)
         problems += backups.check(history)
     return Result(problems, history, held, http, steps, faults, recovery, interrupted.is_set())
 

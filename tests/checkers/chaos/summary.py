@@ -35,6 +35,8 @@ def summary(result: Result) -> Iterator[str]:
     yield f"{result.steps['backups']} backups were checked"
     if bank := [f"{n} {step[5:]}" for step, n in sorted(result.steps.items()) if "bank " in step]:
         yield "in the bank: " + ", ".join(bank)
+    wrote, saw, missed = (result.steps[f"audit {each}"] for each in ("wrote", "saw", "missed"))
+    yield f"{wrote} audited changes were delivered {saw} times, with {missed} Compacted"
     if result.http:
         yield "over HTTP: " + ", ".join(f"{n} {step}" for step, n in sorted(result.http.items()))
     yield "faults: " + ", ".join(f"{count} {name}" for name, count in sorted(faults.items()))

@@ -11,7 +11,15 @@ import pytest
 
 from tests.conftest import needs_openssl
 
-from . import broken_bank, broken_client, broken_gateway, broken_member, gateways, machines
+from . import (
+    broken_audit,
+    broken_bank,
+    broken_client,
+    broken_gateway,
+    broken_member,
+    gateways,
+    machines,
+)
 from .features import APIS, Feature, draw
 from .keys import SEMAPHORE
 from .run import run
@@ -35,6 +43,7 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.history, report
     assert result.steps["added"], report
     assert result.steps["awaited"], report
+    assert result.steps["audit saw"], report
     assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
     assert result.steps["jobs skipped"], report
@@ -172,6 +181,21 @@ async def test_a_broken_transaction_is_found(
     print(len(result.problems), *result.problems[:10], *summary(result), sep="\n")
     _, wrong = broken_bank.BUGS[name]
     assert any(re.search(wrong, each) for each in result.problems)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", broken_audit.BUGS)
+async def test_a_broken_watch_of_every_change_is_found(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machines, "CLIENT_COMMAND", [broken_audit.__name__, name])
+    features = frozenset({Feature.TRIO, Feature.AUDIT})
+    result = await run(
+        tmp_path, acceptors=3, clients=3, seconds=15, seed=3, features=features, say=print
+    )
+    print(len(result.problems), *result.problems[:10], *summary(result), sep="\n")
+    _, wrong = broken_audit.BUGS[name]
+    assert any(wrong in each for each in result.problems)
 
 
 def test_seeds_draw_each_feature_on_and_off() -> None:
