@@ -94,5 +94,22 @@ def test_a_watch_skips_no_change_in_a_forked_child(paxoskv_cluster: sync.LocalCl
             kv.put("a", val)
         join(fork(show))
         show()
+
+        def is_refused():
+            try:
+                silent.next(timeout=5)
+            except RuntimeError as error:
+                print(error)
+
+        silent = kv.watch("b", every=True)
+        try:
+            silent.next(timeout=0.01)
+        except TimeoutError:
+            kv.put("b", 0), kv.put("b", 1)  # a new watch would begin with the second
+        join(fork(is_refused))
     """
-    assert run(script, paxoskv_cluster.addresses).splitlines() == ["1 2 3", "1 2 3"]
+    assert run(script, paxoskv_cluster.addresses).splitlines() == [
+        "1 2 3",
+        "1 2 3",
+        "this watch began before the process was forked: begin a new one",
+    ]

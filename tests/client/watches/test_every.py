@@ -16,12 +16,13 @@ from paxoskv._base.rights import Rights
 from paxoskv._base.strictcbor import encode_one
 from paxoskv._base.tasks import background_nursery, map_concurrently
 from paxoskv.limits import DEFAULT_KEEP, KIB
-from paxoskv.paxos.messages import Scan
+from paxoskv.paxos.messages import Accept, Ballot, Scan
 from paxoskv.wire.frames import frame
 from paxoskv.wire.greeting import PROTOCOL
 from tests.client.steps import addresses
+from tests.client.test_broken_keys import BROKEN, disagreeing, proposal
 from tests.client.test_damaged_values import DAMAGED
-from tests.support.network import network
+from tests.support.network import STRANGER, network
 from tests.transactions.clusters import COMMITTED, STAGED, TRIP, cluster, move, write
 
 both = pytest.mark.parametrize("name", ["p/k", "p/"])
@@ -242,10 +243,15 @@ async def test_members_remember_versions_for_half_a_minute(name, pause, is_lost)
 @pytest.mark.parametrize(("size", "is_lost"), [(63 * KIB, False), (64 * KIB, True)])
 async def test_members_do_not_remember_a_large_value(name, size, is_lost):
     async with sweeping() as scene:
-        first, *written = await puts(scene.kv, [0, bytes(size), *range(MANY)])
+        kv, first = scene.kv, await scene.kv.put("p/k", 0)
+        beside = await puts(kv, [0], "q")
+        pairs = ("p/k", bytes(size)), ("q", 1)  # one frame has both
+        large, small = await map_concurrently(lambda pair: kv.put(*pair), pairs)
+        written, others = await map_concurrently(partial(puts, kv, range(MANY)), ["p/k", "q"])
         last = written[-1]
-        seen = await drain(watch(scene.kv, name, [first]))
-        assert seen == ([Lost(last), last] if is_lost else written)
+        seen = await drain(watch(kv, name, [first]))
+        assert seen == ([Lost(last), last] if is_lost else [large, *written])
+        assert await drain(watch(kv, "q", beside)) == [small, *others]
 
 
 @pytest.mark.parametrize(("others", "is_lost"), [(1, False), (6, True)])
@@ -309,6 +315,19 @@ async def test_a_damaged_value_stops_neither_its_key_nor_the_others():
         with pytest.raises(ProtocolError, match=r"'p/a' version 1: .* damaged"):
             await anext(changes)
         assert await drain(changes) == written[1:]
+
+
+async def test_a_version_about_which_members_disagree_stops_no_other_key():
+    def accept(value):
+        return Accept(BROKEN, Ballot(5, STRANGER), proposal(value))
+
+    async with disagreeing(accept) as (_, kv):
+        await kv.set("k", BROKEN.ver + 1, "repaired")
+        written = await puts(kv, "xy", "other")
+        changes = kv.watch_prefix("", {"k": BROKEN.ver - 1}, every=True)
+        with pytest.raises(ProtocolError, match=r"'k'.* two proposals .* version 47$"):
+            await anext(changes)
+        assert [await anext(changes) for _ in written] == written
 
 
 # --- Copies ----------------------------------------------------------------------------

@@ -73,16 +73,17 @@ async def test_a_watcher_of_a_busy_outbox_ignores_purges(trip):
 
 
 @both
-async def test_a_waiting_watcher_of_a_deleted_key_ignores_purges(name):
+async def test_a_waiting_watcher_of_a_deleted_key_ignores_purges(monkeypatch, name):
+    monkeypatch.setattr("paxoskv.member.acceptor._recent._MAX_PURGED", 2)  # so it must ask at once
     async with sweeping() as scene:
         kv = scene.kv
         async with following(watch(await scene.client(), name)) as seen:
             written = await come_and_go(kv, "p/k")
             for _ in range(2):  # the second purge finds no record of the key
                 written += await come_and_go(kv, "p/other", "p/other", "p/other")
-                await trio.sleep(1)
+                await trio.sleep(0.2)
                 await kv.purge("p/", enable=True)
-                await trio.sleep(GAP)
+            await trio.sleep(GAP)
             written += await puts(kv, "ab")
     assert by_key(seen) == expected(written, name)
 
@@ -171,6 +172,16 @@ async def test_a_purged_key_gets_its_tombstone_before_any_later_key():
         new, tombstone = await kv.put("p/a", 0), await kv.latest("p/z")
         await trio.sleep(GAP)
         assert await drain(watch(kv, "p/", handled)) == [Lost(tombstone), tombstone, new]
+        assert await drain(watch(kv, "p/", [tombstone])) == [new], "it has been told already"
+
+
+async def test_a_consumer_may_save_the_entry_of_the_error_about_its_prefix():
+    async with sweeping() as scene:
+        await come_and_go(scene.kv, "p/part/k")
+        await scene.kv.purge("p/part/", enable=True)  # so the key "p/" has no version
+        (lost,) = await drain(watch(scene.kv, "p/", []))
+        written = await puts(scene.kv, "ab")
+        assert await drain(watch(scene.kv, "p/", [lost.latest])) in (written, [lost, *written])
 
 
 async def test_a_later_step_keeps_a_key_that_was_deleted_after_the_plan(monkeypatch):
@@ -237,6 +248,9 @@ async def test_the_table_of_the_recipe_survives_kills_beside_writers_and_purges(
                             await follow_in_table(consumer, "p/", db)
                         await trio.sleep(rng.uniform(0, 0.04))
                 await trio.sleep(3)  # members settle the writes that were cancelled
+                for (key,) in db.execute("SELECT key FROM entries WHERE NOT deleted LIMIT 2"):
+                    await kv.delete(key)  # only the table will remember it
+                await kv.purge("p/")
                 with trio.move_on_after(2):
                     await follow_in_table(consumer, "p/", db)
                 rows = db.execute(
