@@ -35,12 +35,15 @@ def _only(**steps: int):
 BANK = Runs("bank", 4.0, (), brief=False, seeds=60)
 STALLS = BANK.but(setup=[replacement(stalls, "STALLED", 0.05)])
 BACKUPS = STALLS.but(work="bank+backups", brief=True)
+AUDITS = BANK.but(setup=[_only(transfer=2, audit=1)])
 FENCES = BANK.but(setup=[_only(fenced=3, read=1)])
-RUSH = BANK.but(work="bank+rush", seconds=2.0, setup=[replacement(stalls, "DELAYED", 0.3)])
+RUSH = BANK.but(
+    work="bank+rush", seconds=2.0, seeds=150, setup=[replacement(stalls, "DELAYED", 0.3)]
+)
 
 SPLIT = f"^({HALF}|{LOST})"
 
-for _name, _runs in zip(broken_bank.BUGS, (BANK, STALLS, BACKUPS, FENCES, RUSH), strict=True):
+for _name, _runs in zip(broken_bank.BUGS, (AUDITS, STALLS, BACKUPS, FENCES, RUSH), strict=True):
     _patch, _wrong = broken_bank.BUGS[_name]
     add(f"r14 {_name}", _patch, _runs, _wrong)
 
@@ -61,7 +64,7 @@ def r14_a_member_aborts_without_a_tombstone(right):
     return lambda latest: right(latest) if latest and latest[VALUE] else -1
 
 
-@bug(KV, "_named", BANK, SPLIT)
+@bug(KV, "_named", BANK.but(setup=[_only(transfer=1, compare_and_set=1)]), SPLIT)
 def r14_an_error_shows_an_intents_version_at_once(right):
     async def broken(self, key, known):
         return *known[:VALUE], outside_transaction(known[VALUE])
@@ -69,7 +72,12 @@ def r14_an_error_shows_an_intents_version_at_once(right):
     return broken
 
 
-@bug(_steps, "past_intents", BANK, f"{SPLIT}|^{NO_ORDER}")
+@bug(
+    _steps,
+    "past_intents",
+    BANK.but(setup=[_only(transfer=2, read=1, compare_and_set=1)]),
+    f"{SPLIT}|^{NO_ORDER}",
+)
 def r14_a_read_returns_an_intents_version_at_once(right):
     async def broken(shared, name, key, latest, deadline):
         if shared.newer is None or name == "transact":
