@@ -19,7 +19,7 @@ from paxoskv.transactions._attempt import Attempt
 from paxoskv.transactions._transaction import _Transaction
 from tests.checkers.chaos import broken_bank, stalls
 from tests.checkers.linearizability.transactions import HALF, LOST, NO_ORDER, TORN, UNWANTED
-from tests.checkers.simulation import tellers
+from tests.checkers.simulation import cluster, tellers
 from tests.checkers.simulation.aborts import PUT_BACK
 from tests.support.breaks import Break, replacement
 
@@ -184,7 +184,16 @@ def r14_get_many_moves_no_key(right):
     return broken
 
 
-@bug(atomic_reads, "_complete", RUSH, f"^{TORN}")
+# With fewer versions, or any blind set, a reader often begins again instead of moving its keys.
+_MOVES = [
+    replacement(cluster, "KEEP", [[8]]),
+    replacement(tellers, "RUSH", ({"transfer": 1}, {"get_many": 1, "get_prefix": 1})),
+    replacement(stalls, "STAGGERED", 0.5),
+]
+MOVES = RUSH.but(setup=[*RUSH.setup, *_MOVES])
+
+
+@bug(atomic_reads, "_complete", MOVES, f"^{TORN}")
 def r14_get_many_ignores_the_transactions_that_a_key_moves_past(right):
     async def broken(client, base, earlier, later):
         name = atomic_reads._transaction_of
@@ -198,7 +207,13 @@ def r14_get_many_ignores_the_transactions_that_a_key_moves_past(right):
     return broken
 
 
-@bug(atomic_reads, "_versions", RUSH, f"^{TORN}")
+# Two passes must fit between two intents of one attempt.
+QUICK_PASSES = RUSH.but(
+    setup=[replacement(stalls, "DELAYED", 0.5), replacement(stalls, "STAGGERED", 0.0)]
+)
+
+
+@bug(atomic_reads, "_versions", QUICK_PASSES, f"^{TORN}")
 def r14_get_many_ignores_an_intent_of_its_first_pass(right):
     async def broken(client, old, new, key):
         versions = await right(client, old, new, key)
