@@ -50,4 +50,4 @@ async def test_only_a_client_of_this_release_hears_of_purges(monkeypatch, protoc
             pages += await member.ask(scan)
     assert [bool(page.purges) for page in pages] == [protocol == HIGHEST, False, False]
     # 0.16.0 refuses a page with any further item, even with 0.
-    assert len(reply_array(pages[0])) == 8 + (protocol == HIGHEST)
+    assert len(reply_array(pages[0])) == 8 + 2 * (protocol == HIGHEST)

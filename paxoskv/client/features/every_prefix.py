@@ -2,14 +2,15 @@
 
 A purge leaves no trace of the keys that it forgets, except that it raises their *range version*.
 The watch has *handled* such a version if it has delivered all changes that were forgotten with it.
-A run forgets only keys that were deleted before its first step. So each of these is evidence:
+No two runs share a version, and each forgets only keys that were deleted before its first step. So
+a key that begins above a range version is evidence, in two cases:
 
-- A feed without a gap reports a new key that begins above that version. That feed has reported all
-  the forgotten keys before, because a purge waits until every member knows their tombstones.
-- The caller's ``after`` has such a new key, so an earlier watch has come that far.
+- A feed without a gap reports it. That feed has reported all the forgotten keys before, because a
+  purge waits until every member knows their tombstones.
+- The caller's ``after`` has it, so an earlier watch has come that far.
 
 A scan follows each gap in the feeds. If its pages show a range version without such evidence, the
-caller gets an error.
+caller gets an error, and then a tombstone for each purged key that may have had a value.
 """
 
 from __future__ import annotations
@@ -52,39 +53,29 @@ class EveryOfPrefix(EveryVersion):
         self._is_loading = after is None  # until then, a key begins with its current entry
         # The versions of `after` that no member has shown yet. The prefix may be from an error.
         self._unconfirmed = {key: ver for key, ver in self._at.items() if key != prefix}
-        self._is_handled: dict[int, bool] = {}  # by range version; if not, the caller is told
+        self._is_handled: dict[int, bool] = {}  # by range version; if not, the caller was told
         self._passed: set[int] = set()  # the versions that are handled once no key is behind
-        self._untold: int | None = None  # a version of which the caller is still to be told
-        self._maybe_purged: list[str] = []  # the tracked keys below the latest of those versions
-        self._may_have_lost = False  # whether that version is not handled
+        self._maybe_purged: list[str] = []  # the tracked keys up to the highest range version
+        self._may_have_lost = False  # whether those may be purged at a version that is not handled
 
     async def _step(self) -> None:
-        following = self._following
         with naming(f"watch_prefix {self._prefix!r}"):
-            for ver in sorted(following.purged - self._is_handled.keys()):
-                await self._judge_purge(ver)
-            following.purged.clear()
-        if following.is_complete:
-            self._is_loading = False
-            for key, ver in self._unconfirmed.items():
-                raise NeverReachedError.of(key, ver)
-        if self._may_have_lost and self._maybe_purged:
-            # These go first. After a new key, the caller's `after` would pass for evidence.
-            await self._check_purged_keys()
-        elif self._behind:
-            await self._catch_up()
-        elif self._untold is None:
-            await self._listen()
-            return
-        if self._untold is not None and (self._ready or not self._maybe_purged):
-            if not (self._ready and self._ready[0][2]):  # that error tells the caller too
-                self._ready.appendleft((self._prefix, to_known(self._untold, PURGED), "forgotten"))
-            self._untold = None
+            if self._following.purged:
+                return await self._judge_purge(min(self._following.purged))
+            if self._following.is_complete:
+                self._is_loading = False
+                for key, ver in self._unconfirmed.items():
+                    raise NeverReachedError.of(key, ver)
+            # After a loss, these go first: with a new key, `after` would pass for evidence.
+            if self._maybe_purged and (self._may_have_lost or not self._behind):
+                await self._check_purged_keys()
+                if self._ready or self._may_have_lost:
+                    return None
+        return await (self._catch_up() if self._behind else self._listen())
 
     async def _listen(self) -> None:
         while self._passed:
             self._on_purge(self._passed.pop(), is_handled=True)
-        await self._check_purged_keys()
         scanned = self._following.scanned
         for key, newest in await self._following.step():
             if isinstance(newest, ProtocolError):
@@ -100,35 +91,40 @@ class EveryOfPrefix(EveryVersion):
         if self._is_loading and not scanned:  # earlier purges precede the current entries
             self._is_handled |= dict.fromkeys(self._following.purged, True)
 
-    async def _next_run(self, key: str, full: str) -> list[Known] | None:
-        newest = self._behind[key]
-        if key not in self._at and newest[VERSION] < max(self._is_handled, default=NO_TOP):
+    async def _next_run(self, key: str, at: int, read: list[Known]) -> list[Known] | None:
+        newest, highest = self._behind[key], max(self._is_handled, default=NO_TOP)
+        if at == NO_TOP and newest[VERSION] < highest:
             # This may be a late report of a key that was delivered, purged, and then forgotten.
-            newest = self._behind[key] = await self._whole.get(full) or newest
-        if self._is_forgettable(key, newest):
+            newest = self._behind[key] = await self._whole.get(self._namespace + key) or newest
+        if not read and self._is_forgettable(key, newest):
             return [newest]
-        return await super()._next_run(key, full)
+        if at == NO_TOP and newest[VERSION] > highest and self._is_handled.get(highest):
+            # For the same reason, a new key must begin there, although members remember more.
+            run, _ = await self._recall(key, highest - 1)
+            if run and is_purged(run[0]) and self._may_pass(key, run[0][VERSION], read):
+                return run
+        return await super()._next_run(key, at, read)
 
-    def _may_pass_purge(self, key: str, ver: int, newest: Known) -> bool:
-        if key in self._has_value:
-            return self._has_value[key] is None and self._is_handled.get(ver, False)
-        if ver not in self._is_handled and ver < newest[VERSION]:  # the key begins above it
-            if self._following.is_complete:
-                self._passed.add(ver)
-            else:
-                self._on_purge(ver, is_handled=ver < _FIRST_LOSSY)
-        return ver in self._is_handled or ver < newest[VERSION]
+    def _may_pass(self, key: str, ver: int, read: list[Known]) -> bool:
+        has_value = read[-1][VALUE] is not None if read else self._has_value.get(key, False)
+        if has_value is not False:
+            return has_value is None and self._is_handled.get(ver, False)
+        begins_above = ver < self._behind[key][VERSION]
+        if begins_above and self._following.is_complete:
+            self._passed.add(ver)
+        elif begins_above:
+            self._on_purge(ver, is_handled=ver < _FIRST_LOSSY)
+        return begins_above or ver in self._is_handled
 
-    def _on_purge(self, ver: int, *, is_handled: bool) -> None:
+    def _on_purge(self, ver: int, *, is_handled: bool, was_told: bool = False) -> None:
         if ver in self._is_handled:
             return
         self._is_handled[ver] = is_handled
-        if not is_handled:
-            self._untold, self._may_have_lost = ver, True
-        elif not self._maybe_purged:
-            self._may_have_lost = False
         highest = max(self._is_handled)
         self._maybe_purged = [key for key, at in self._at.items() if at <= highest]
+        self._may_have_lost |= not is_handled and bool(self._maybe_purged)
+        if not (is_handled or was_told):
+            self._ready.append((self._prefix, to_known(ver, PURGED), "forgotten"))
 
     async def _judge_purge(self, ver: int) -> None:
         """Look for evidence that a range version is handled, or that the caller knows it is not."""
@@ -140,14 +136,13 @@ class EveryOfPrefix(EveryVersion):
             witnesses = nsmallest(_MAX_WITNESSES, keys, key=self._at.__getitem__)
             return any(await map_concurrently(begins_there, witnesses))
 
-        positions = self._at.items()
-        is_handled = ver < _FIRST_LOSSY or await has_witness(k for k, at in positions if at > ver)
-        # The caller gets the purge's own tombstone only with an error.
-        was_told = not is_handled and await has_witness(k for k, at in positions if at == ver)
-        untold = self._untold
-        self._on_purge(ver, is_handled=is_handled)
-        if was_told:
-            self._untold = untold
+        if ver not in self._is_handled:
+            at = self._at
+            is_handled = ver < _FIRST_LOSSY or await has_witness(k for k in at if at[k] > ver)
+            # The caller gets the purge's own tombstone only after an error.
+            was_told = not is_handled and await has_witness(k for k in at if at[k] == ver)
+            self._on_purge(ver, is_handled=is_handled, was_told=was_told)
+        self._following.purged.remove(ver)
 
     def _is_forgettable(self, key: str, latest: Known) -> bool:
         """Return whether a key is purged, and all its changes have been delivered."""
@@ -159,11 +154,8 @@ class EveryOfPrefix(EveryVersion):
 
         Otherwise the watch would grow with each key that has ever existed (rule R12).
         """
-        if not (keys := self._maybe_purged[-MAX_COLUMN_KEYS:]):
-            return
-        namespace = self._namespace
-        with naming(f"watch_prefix {self._prefix!r}"):
-            found = await read_pass(self._whole, [namespace + key for key in keys], None, namespace)
+        keys, namespace = self._maybe_purged[-MAX_COLUMN_KEYS:], self._namespace
+        found = await read_pass(self._whole, [namespace + key for key in keys], None, namespace)
         del self._maybe_purged[-len(keys) :]
         for key in keys:
             latest = found[namespace + key]
@@ -173,6 +165,8 @@ class EveryOfPrefix(EveryVersion):
             if self._is_forgettable(key, latest):
                 del self._at[key]
                 self._has_value.pop(key, None)
-            elif self._may_have_lost and key in self._has_value and latest[VERSION] > self._at[key]:
+            elif latest[VERSION] in self._is_handled and self._may_have_lost:
                 self._behind.pop(key, None)
-                self._skip_to(key, latest)
+                is_new = latest[VERSION] > self._at[key]
+                self._move(key, latest, is_change=is_new and key in self._has_value)
+        self._may_have_lost &= bool(self._maybe_purged)

@@ -168,10 +168,10 @@ async def test_a_purged_key_gets_its_tombstone_before_any_later_key():
         kv = scene.kv
         handled = await puts(kv, [0], "p/z")
         await kv.delete("p/z")
-        await purge(kv, 1)
+        lost = await purge(kv, 1)
         new, tombstone = await kv.put("p/a", 0), await kv.latest("p/z")
         await trio.sleep(GAP)
-        assert await drain(watch(kv, "p/", handled)) == [Lost(tombstone), tombstone, new]
+        assert await drain(watch(kv, "p/", handled)) == [lost, tombstone, new]
         assert await drain(watch(kv, "p/", [tombstone])) == [new], "it has been told already"
 
 

@@ -1,0 +1,59 @@
+"""A watch takes a purge for handled only if it has delivered all that the purge has forgotten."""
+
+from __future__ import annotations
+
+import trio
+
+from paxoskv import Entry
+from paxoskv.limits import KIB
+
+from .test_every import Lost, come_and_go, drain, puts, step, sweeping, watch
+
+
+async def test_a_new_key_under_one_purged_prefix_is_no_evidence_for_another():
+    async with sweeping() as scene:
+        kv = scene.kv
+        await come_and_go(kv, "p/a/gone")
+        await kv.purge("p/a/", enable=True)
+        handled = await puts(kv, [0], "p/a/new")
+        await come_and_go(kv, "p/b/gone")
+        await kv.purge("p/b/", enable=True)
+        unused = await kv.latest("p/b/unused")
+        lost = Lost(Entry("p/", unused.ver, None, deleted=True))
+        assert await drain(watch(kv, "p/", handled)) == [lost]
+
+
+async def test_a_key_that_is_created_again_does_not_repeat_its_changes_from_before_a_purge():
+    async with sweeping() as scene:
+        kv, changes = scene.kv, watch(scene.kv, "p/", [])
+        assert await come_and_go(kv, "p/k") == await drain(changes)
+        await kv.purge("p/", enable=True)
+        assert await puts(kv, [0], "p/new") == await drain(changes)  # it then forgets the key
+        assert await puts(kv, [1], "p/new") == await drain(changes)
+        assert await puts(kv, [0], "p/k") == await drain(changes)
+
+
+async def test_a_new_key_does_not_overtake_the_backlog_of_a_purged_one():
+    async with sweeping() as scene:
+        kv, changes = scene.kv, watch(scene.kv, "p/")
+        await drain(changes)
+        written = [*await puts(kv, [bytes(60 * KIB)] * 8), await kv.delete("p/k")]
+        await kv.purge("p/", enable=True)
+        written += await puts(kv, [0], "p/new")
+        await trio.sleep(0.1)
+        assert await drain(changes) == written
+
+
+async def test_a_backlog_is_not_read_beyond_a_purge_of_which_the_watch_has_not_heard():
+    async with sweeping() as scene:
+        kv, changes = scene.kv, watch(scene.kv, "p/")
+        await drain(changes)
+        written = await puts(kv, [bytes(60 * KIB)] * 8)
+        await trio.sleep(0.1)
+        assert await step(changes) == written[0]  # the rest needs a second page
+        await kv.delete("p/k")
+        await come_and_go(kv, "p/short")
+        await kv.purge("p/", enable=True)
+        new = await kv.put("p/k", "new")
+        seen = await drain(changes)
+        assert next(each for each in seen if isinstance(each, Lost) or each == new) != new
