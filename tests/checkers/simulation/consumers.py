@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from itertools import count
 from random import Random
 
 import trio
@@ -18,6 +19,7 @@ from paxoskv.paxos import keyspace
 from paxoskv.paxos.messages import Fetched, Instance
 from paxoskv.paxos.purging import PURGED
 from paxoskv.values import to_entry
+from tests.checkers.chaos.purges import JOBS
 from tests.checkers.linearizability.changes import Change, Told, check_changes
 
 from .aborts import written_at
@@ -25,6 +27,7 @@ from .checks import in_order
 from .cluster import Cluster
 from .network import Network
 from .observer import Observer, is_hidden
+from .processes import HERE
 from .watchers import Watcher
 
 NO_CHANGE = "delivers what is no change"
@@ -68,14 +71,26 @@ def with_short_memories(rng: Random) -> Iterator[None]:
         yield
 
 
+async def write_brief_keys(cluster: Cluster, rng: Random, until: float) -> None:
+    """Create keys, and delete each at once. No later version reveals that a watch has lost one."""
+    HERE.set("e0")
+    with trio.move_on_at(until):
+        async with cluster.client(cluster.addresses, 1.0, rng) as kv:
+            for number in count():
+                await trio.sleep(0.4 * rng.random())
+                with suppress(Unavailable):
+                    await kv.put(f"{JOBS}brief{number}", number)
+                    await kv.delete(f"{JOBS}brief{number}")
+
+
 def draw_consumers(
     keys: Sequence[str],
-    prefixes: Sequence[str],
     rng: Random,
     world: tuple[Cluster, Network, Observer],
     counts: Counter[str],
 ) -> list[Consumer]:
     """Return a consumer of a key, and one of a prefix, for each of the ``HABITS``."""
+    prefixes = ["", keys[-1][:2], JOBS]
     watched = [
         (rng.choice(names), names is prefixes, habit)
         for names in (keys, prefixes)
