@@ -16,8 +16,8 @@ from .audit import TWICE
 
 
 def _only_the_last(next_run: Any) -> object:
-    async def broken(self: EveryVersion, key: str, full: str) -> object:
-        run = await next_run(self, key, full)
+    async def broken(self: EveryVersion, key: str, at: int, read: list[Any]) -> object:
+        run = await next_run(self, key, at, read)
         return run and run[-1:]
 
     return broken

@@ -169,11 +169,19 @@ class Consumer(Watcher):
         may_be_current = self._loaded == math.inf and entry.key not in self._seen
         if may_be_current:
             self._current[entry.key] = entry.ver
-        self._entries.append((entry, not (may_be_current or self._announced)))
+        is_excused = may_be_current or self._announced or self._follows_error(entry)
+        self._entries.append((entry, not is_excused))
         self._told.append(Told(next(self._observer.order), entry.key, entry.ver))
         self._seen[entry.key], self._announced = entry, None
         self._counts[DELIVERED] += 1
         self._counts[RECALLED] += Instance(entry.key, entry.ver) in _recalled
+
+    def _follows_error(self, entry: Entry) -> bool:
+        """Return whether an entry is a known key's tombstone, of a purge before an error."""
+        chosen = self._observer.chosen[Instance(entry.key, entry.ver)]
+        if not (self._is_prefix and chosen.proposal == PURGED and entry.key in self._seen):
+            return False
+        return any(each.is_error and each.time > chosen.order for each in self._told)
 
     def _is_watched(self, key: str) -> bool:
         matches = key.startswith(self._name) if self._is_prefix else key == self._name
