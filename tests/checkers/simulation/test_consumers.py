@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+from .bugs.every import PURGES
 from .conftest import Reach
 from .consumers import CONSUMERS, DELIVERED, FORGOTTEN, MISSED, RECALLED, RESUMED, UNBROKEN
 from .run import simulate
@@ -17,6 +18,13 @@ WORKS = "calls+every", "bank+every", "calls+changes+purges+every"
 def test_runs_recall_versions_resume_and_report_losses(reach: Reach) -> None:
     wanted = {RECALLED: 50, RESUMED: 10, MISSED: 1, FORGOTTEN: 1}
     reach(40, lambda seed: simulate(seed, 3.0, work="calls+purges+every"), wanted)
+
+
+@pytest.mark.slow
+@pytest.mark.release
+@pytest.mark.parametrize("seed", range(12))
+def test_consumers_that_are_often_down_beside_many_purges(seed: int) -> None:
+    assert not PURGES.violations(seed)
 
 
 @pytest.mark.slow
