@@ -91,18 +91,27 @@ class EveryOfPrefix(EveryVersion):
         if self._is_loading and not scanned:  # earlier purges precede the current entries
             self._is_handled |= dict.fromkeys(self._following.purged, True)
 
+    async def _read(self, key: str) -> tuple[list[Known], ProtocolError | str]:
+        """Leave out what the members remember of a key that was delivered, purged and forgotten."""
+        run, end = await super()._read(key)
+        if key in self._at:
+            return run, end
+        purges = [at for at, known in enumerate(run) if is_purged(known)]
+        start = max([at for at in purges if self._is_handled.get(run[at][VERSION])], default=0)
+        # If the run has skipped the purge that forgot them, nobody can tell whether these are new.
+        unclear = run[start : len(run) if end else max(purges, default=0)]
+        highest = max(self._is_handled, default=NO_TOP)
+        if any(known[VERSION] < highest and not is_purged(known) for known in unclear):
+            return [], end or "missed"
+        return run[start:], end
+
     async def _next_run(self, key: str, at: int, read: list[Known]) -> list[Known] | None:
-        newest, highest = self._behind[key], max(self._is_handled, default=NO_TOP)
-        if at == NO_TOP and newest[VERSION] < highest:
+        newest = self._behind[key]
+        if at == NO_TOP and newest[VERSION] < max(self._is_handled, default=NO_TOP):
             # This may be a late report of a key that was delivered, purged, and then forgotten.
             newest = self._behind[key] = await self._whole.get(self._namespace + key) or newest
         if not read and self._is_forgettable(key, newest):
             return [newest]
-        if at == NO_TOP and newest[VERSION] > highest and self._is_handled.get(highest):
-            # For the same reason, a new key must begin there, although members remember more.
-            run, _ = await self._recall(key, highest - 1)
-            if run and is_purged(run[0]) and self._may_pass(key, run[0][VERSION], read):
-                return run
         return await super()._next_run(key, at, read)
 
     def _may_pass(self, key: str, ver: int, read: list[Known]) -> bool:

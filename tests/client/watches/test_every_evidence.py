@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from paxoskv import Entry
@@ -23,14 +24,16 @@ async def test_a_new_key_under_one_purged_prefix_is_no_evidence_for_another():
         assert await drain(watch(kv, "p/", handled)) == [lost]
 
 
-async def test_a_key_that_is_created_again_does_not_repeat_its_changes_from_before_a_purge():
+@pytest.mark.parametrize("ver", [0, 10**6], ids=["next", "skipping"])
+async def test_a_key_that_is_created_again_does_not_repeat_its_changes_from_before_a_purge(ver):
     async with sweeping() as scene:
         kv, changes = scene.kv, watch(scene.kv, "p/", [])
         assert await come_and_go(kv, "p/k") == await drain(changes)
         await kv.purge("p/", enable=True)
         assert await puts(kv, [0], "p/new") == await drain(changes)  # it then forgets the key
         assert await puts(kv, [1], "p/new") == await drain(changes)
-        assert await puts(kv, [0], "p/k") == await drain(changes)
+        again = await (kv.set("p/k", ver, 0) if ver else kv.put("p/k", 0))
+        assert await drain(changes) == [again]
 
 
 async def test_a_new_key_does_not_overtake_the_backlog_of_a_purged_one():
@@ -52,8 +55,8 @@ async def test_a_backlog_is_not_read_beyond_a_purge_of_which_the_watch_has_not_h
         await trio.sleep(0.1)
         assert await step(changes) == written[0]  # the rest needs a second page
         await kv.delete("p/k")
-        await come_and_go(kv, "p/short")
+        _, gone = await come_and_go(kv, "p/short")
         await kv.purge("p/", enable=True)
         new = await kv.put("p/k", "new")
         seen = await drain(changes)
-        assert next(each for each in seen if isinstance(each, Lost) or each == new) != new
+        assert any(isinstance(each, Lost) or each == gone for each in seen[: seen.index(new)])
