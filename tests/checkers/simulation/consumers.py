@@ -6,6 +6,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import cache
 from itertools import count
 from random import Random
 
@@ -181,7 +182,16 @@ class Consumer(Watcher):
         chosen = self._observer.chosen[Instance(entry.key, entry.ver)]
         if not (self._is_prefix and chosen.proposal == PURGED and entry.key in self._seen):
             return False
-        return any(each.is_error and each.time > chosen.order for each in self._told)
+        began = self._purge_began(entry.ver)
+        return any(each.is_error and each.time > began for each in self._told)
+
+    def _purge_began(self, ver: int) -> int:
+        """Return when the first step at a range version was decided. One error covers all steps."""
+        return min(
+            each.order
+            for (_, at), each in self._observer.chosen.items()
+            if at == ver and each.proposal == PURGED
+        )
 
     def _is_watched(self, key: str) -> bool:
         matches = key.startswith(self._name) if self._is_prefix else key == self._name
@@ -196,7 +206,8 @@ class Consumer(Watcher):
     def _changes(self) -> dict[str, list[Change]]:
         """Return what it must deliver. A version that was chosen below a later one is optional."""
         rising, changes = in_order(self._observer), defaultdict(list)
-        purged: dict[str, int] = {}  # when the next higher tombstone of a purge was chosen
+        purged: dict[str, int] = {}  # when the purge with the next higher tombstone began
+        began = cache(self._purge_began)
         replaced_early: set[str] = set()  # keys whose lower versions are from before the watch
         for (key, ver), chosen in sorted(self._observer.chosen.items(), reverse=True):
             if not self._is_watched(key) or key in replaced_early:
@@ -204,14 +215,14 @@ class Consumer(Watcher):
             if ver < self._current.get(key, -1):
                 continue
             if chosen.proposal == PURGED and self._is_prefix:
-                purged[key] = chosen.order
+                purged[key] = began(ver)
             is_due = self._is_change(key, ver) and ver in rising[key]
             is_early = chosen.order < self._loaded and key not in self._current
             if is_early and (is_due or chosen.proposal == PURGED):
                 replaced_early.add(key)
                 is_due = is_due and chosen.proposal.value is not None
             if is_due:
-                changes[key].append(Change(ver, purged.get(key, math.inf)))
+                changes[key].append(Change(ver, max(purged.get(key, math.inf), chosen.order)))
         return {key: found[::-1] for key, found in changes.items()}
 
     def _check_entries(self) -> Iterator[str]:
