@@ -13,7 +13,7 @@ from paxoskv.wire.messages import REQUESTS
 
 from .journal import FILE, IDENTITY, Crashed, covered, is_refused, journals, state_of
 
-LINES, DIGEST = 95, "60458654e04acdadcb9ebc36f4cc6033b943d3d7e7b1428edd9ff6e7039074e5"
+LINES, DIGEST = 96, "4cbfc497ef2fc07ab78370e8b6dcdf5ac95daf3d8f76c728904a0f9ef3409662"
 """The number of frozen lines, and their SHA-256. Update both only after you have appended some."""
 
 
