@@ -15,7 +15,6 @@ caller gets an error, and then a tombstone for each purged key that may have had
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from heapq import nsmallest
 from typing import Final
 
@@ -23,10 +22,10 @@ from paxoskv._base.naming import naming
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import Client
 from paxoskv.client.namespace import ClientView
-from paxoskv.errors import ProtocolError
-from paxoskv.limits import MAX_COLUMN_KEYS
+from paxoskv.errors import ProtocolError, TooLarge
+from paxoskv.limits import MAX_COLUMN_KEYS, MAX_MIRROR_BYTES, MIB
 from paxoskv.paxos.messages import NO_TOP
-from paxoskv.paxos.operation import VALUE, VERSION, Known, to_known
+from paxoskv.paxos.operation import VALUE, VERSION, Known, next_version, to_known, value_of
 from paxoskv.paxos.purging import PURGED, is_purged
 
 from .every import EveryVersion, NeverReachedError
@@ -34,6 +33,7 @@ from .following import AllKeysWatch
 from .many import read_pass
 
 _MAX_WITNESSES: Final = 32  # keys that are asked whether they begin at a range version
+_MAX_PURGES: Final = 1024  # range versions; one that is no longer known may cause a needless error
 _FIRST_LOSSY: Final = 2  # a lower range version has forgotten no key that ever had a value
 
 
@@ -50,20 +50,25 @@ class EveryOfPrefix(EveryVersion):
     ) -> None:
         super().__init__(whole, namespace, after or {})
         self._following, self._prefix = AllKeysWatch(client, prefix, self._at), prefix
-        self._is_loading = after is None  # until then, a key begins with its current entry
+        # Without `after`, the current entries. None is delivered before all are read, or a later
+        # page could skip changes that the caller makes meanwhile.
+        self._loaded: dict[str, Known] | None = {} if after is None else None
+        self._loaded_bytes = 0
         # The versions of `after` that no member has shown yet. The prefix may be from an error.
         self._unconfirmed = {key: ver for key, ver in self._at.items() if key != prefix}
         self._is_handled: dict[int, bool] = {}  # by range version; if not, the caller was told
         self._passed: set[int] = set()  # the versions that are handled once no key is behind
+        self._forgotten: dict[int, tuple[str, str]] = {}  # the first and last key, by version
         self._maybe_purged: list[str] = []  # the tracked keys up to the highest range version
         self._may_have_lost = False  # whether those may be purged at a version that is not handled
 
     async def _step(self) -> None:
         with naming(f"watch_prefix {self._prefix!r}"):
+            if self._loaded is not None:
+                return await self._load(self._loaded)
             if self._following.purged:
                 return await self._judge_purge(min(self._following.purged))
             if self._following.is_complete:
-                self._is_loading = False
                 for key, ver in self._unconfirmed.items():
                     raise NeverReachedError.of(key, ver)
             # After a loss, these go first: with a new key, `after` would pass for evidence.
@@ -73,10 +78,27 @@ class EveryOfPrefix(EveryVersion):
                     return None
         return await (self._catch_up() if self._behind else self._listen())
 
+    async def _load(self, loaded: dict[str, Known]) -> None:
+        """Read more of the current entries, and queue them all once they are complete."""
+        if self._loaded_bytes > MAX_MIRROR_BYTES:
+            raise TooLarge(
+                f"watch_prefix {self._prefix!r}: its current values have over "
+                f"{MAX_MIRROR_BYTES // MIB} MiB; watch a longer prefix, or begin with after={{}}"
+            )
+        for key, newest in await self._following.step():
+            if isinstance(newest, ProtocolError):
+                self._ready.append((key, newest, ""))
+            elif newest[VERSION] >= next_version(before := loaded.get(key)):
+                loaded[key], self._at[key] = newest, newest[VERSION]  # a further scan checks it
+                self._loaded_bytes += len(newest[VALUE] or b"") - len(value_of(before) or b"")
+        if self._following.is_complete:
+            for key, newest in loaded.items():
+                self._move(key, newest, is_change=newest[VALUE] is not None)
+            self._is_handled, self._loaded = dict.fromkeys(self._following.purged, True), None
+
     async def _listen(self) -> None:
         while self._passed:
             self._on_purge(self._passed.pop(), is_handled=True)
-        scanned = self._following.scanned
         for key, newest in await self._following.step():
             if isinstance(newest, ProtocolError):
                 self._unconfirmed.pop(key, None)
@@ -84,34 +106,20 @@ class EveryOfPrefix(EveryVersion):
                 continue
             if newest[VERSION] >= self._unconfirmed.get(key, NO_TOP):
                 self._unconfirmed.pop(key, None)
-            if self._is_loading and key > scanned and key not in self._at:
-                self._move(key, newest, is_change=newest[VALUE] is not None)
-            elif newest[VERSION] > self._at.get(key, NO_TOP):
+            if newest[VERSION] > self._at.get(key, NO_TOP):
                 self._behind[key] = newest
-        if self._is_loading and not scanned:  # earlier purges precede the current entries
-            self._is_handled |= dict.fromkeys(self._following.purged, True)
-
-    async def _read(self, key: str) -> tuple[list[Known], ProtocolError | str]:
-        """Leave out what the members remember of a key that was delivered, purged and forgotten."""
-        run, end = await super()._read(key)
-        if key in self._at:
-            return run, end
-        purges = [at for at, known in enumerate(run) if is_purged(known)]
-        start = max([at for at in purges if self._is_handled.get(run[at][VERSION])], default=0)
-        # If the run has skipped the purge that forgot them, nobody can tell whether these are new.
-        unclear = run[start : len(run) if end else max(purges, default=0)]
-        highest = max(self._is_handled, default=NO_TOP)
-        if any(known[VERSION] < highest and not is_purged(known) for known in unclear):
-            return [], end or "missed"
-        return run[start:], end
 
     async def _next_run(self, key: str, at: int, read: list[Known]) -> list[Known] | None:
-        newest = self._behind[key]
-        if at == NO_TOP and newest[VERSION] < max(self._is_handled, default=NO_TOP):
-            # This may be a late report of a key that was delivered, purged, and then forgotten.
-            newest = self._behind[key] = await self._whole.get(self._namespace + key) or newest
-        if not read and self._is_forgettable(key, newest):
-            return [newest]
+        if at == NO_TOP and (handled := [ver for ver, yes in self._is_handled.items() if yes]):
+            # The key may have been delivered and forgotten, although members remember its changes.
+            spans = [ver for ver, (low, high) in self._forgotten.items() if low <= key <= high]
+            run, _ = await self._recall(key, max(spans or handled) - 1)
+            if run and is_purged(run[0]):
+                if self._may_pass(key, run[0][VERSION], read):
+                    return run
+                if spans:  # a further purge hides where the key's new changes begin
+                    self._behind[key] = run[0]
+                    return None
         return await super()._next_run(key, at, read)
 
     def _may_pass(self, key: str, ver: int, read: list[Known]) -> bool:
@@ -125,38 +133,31 @@ class EveryOfPrefix(EveryVersion):
             self._on_purge(ver, is_handled=ver < _FIRST_LOSSY)
         return begins_above or ver in self._is_handled
 
-    def _on_purge(self, ver: int, *, is_handled: bool, was_told: bool = False) -> None:
+    def _on_purge(self, ver: int, *, is_handled: bool) -> None:
         if ver in self._is_handled:
             return
         self._is_handled[ver] = is_handled
+        if len(self._is_handled) > _MAX_PURGES:
+            del self._is_handled[oldest := next(iter(self._is_handled))]
+            self._forgotten.pop(oldest, None)
         highest = max(self._is_handled)
         self._maybe_purged = [key for key, at in self._at.items() if at <= highest]
         self._may_have_lost |= not is_handled and bool(self._maybe_purged)
-        if not (is_handled or was_told):
+        if not is_handled:
             self._ready.append((self._prefix, to_known(ver, PURGED), "forgotten"))
 
     async def _judge_purge(self, ver: int) -> None:
-        """Look for evidence that a range version is handled, or that the caller knows it is not."""
+        """Look for evidence that a range version is handled."""
 
         async def begins_there(key: str) -> bool:
             return await self._whole.read(self._namespace + key, ver, names_latest=False) == PURGED
 
-        async def has_witness(keys: Iterable[str]) -> bool:
-            witnesses = nsmallest(_MAX_WITNESSES, keys, key=self._at.__getitem__)
-            return any(await map_concurrently(begins_there, witnesses))
-
         if ver not in self._is_handled:
-            at = self._at
-            is_handled = ver < _FIRST_LOSSY or await has_witness(k for k in at if at[k] > ver)
-            # The caller gets the purge's own tombstone only after an error.
-            was_told = not is_handled and await has_witness(k for k in at if at[k] == ver)
-            self._on_purge(ver, is_handled=is_handled, was_told=was_told)
+            above = (key for key, at in self._at.items() if at > ver)
+            witnesses = nsmallest(_MAX_WITNESSES, above, key=self._at.__getitem__)
+            is_handled = ver < _FIRST_LOSSY or any(await map_concurrently(begins_there, witnesses))
+            self._on_purge(ver, is_handled=is_handled)
         self._following.purged.remove(ver)
-
-    def _is_forgettable(self, key: str, latest: Known) -> bool:
-        """Return whether a key is purged, and all its changes have been delivered."""
-        is_handled = is_purged(latest) and self._is_handled.get(latest[VERSION], False)
-        return is_handled and not self._has_value.get(key)
 
     async def _check_purged_keys(self) -> None:
         """Read some keys that may be purged. Stop tracking those that are, or report their loss.
@@ -171,11 +172,12 @@ class EveryOfPrefix(EveryVersion):
             if latest is None or not is_purged(latest) or latest[VERSION] < self._at[key]:
                 continue
             self._unconfirmed.pop(key, None)
-            if self._is_forgettable(key, latest):
+            if self._is_handled.get(ver := latest[VERSION]) and not self._has_value.get(key):
+                low, high = self._forgotten.get(ver, (key, key))
+                self._forgotten[ver] = min(low, key), max(high, key)
                 del self._at[key]
                 self._has_value.pop(key, None)
-            elif latest[VERSION] in self._is_handled and self._may_have_lost:
+            elif ver in self._is_handled and self._may_have_lost:
                 self._behind.pop(key, None)
-                is_new = latest[VERSION] > self._at[key]
-                self._move(key, latest, is_change=is_new and key in self._has_value)
+                self._move(key, latest, is_change=ver > self._at[key] and key in self._has_value)
         self._may_have_lost &= bool(self._maybe_purged)

@@ -172,7 +172,7 @@ async def test_a_purged_key_gets_its_tombstone_before_any_later_key():
         new, tombstone = await kv.put("p/a", 0), await kv.latest("p/z")
         await trio.sleep(GAP)
         assert await drain(watch(kv, "p/", handled)) == [lost, tombstone, new]
-        assert await drain(watch(kv, "p/", [tombstone])) == [new], "it has been told already"
+        assert await drain(watch(kv, "p/", [tombstone])) == [lost, new]
 
 
 async def test_a_consumer_may_save_the_entry_of_the_error_about_its_prefix():
