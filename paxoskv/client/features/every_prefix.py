@@ -58,7 +58,8 @@ class EveryOfPrefix(EveryVersion):
         self._unconfirmed = {key: ver for key, ver in self._at.items() if key != prefix}
         self._is_handled: dict[int, bool] = {}  # by range version; if not, the caller was told
         self._passed: set[int] = set()  # the versions that are handled once no key is behind
-        self._forgotten: dict[int, tuple[str, str]] = {}  # the first and last key, by version
+        # By range version: the first and the last key that the watch has stopped tracking.
+        self._forgotten: dict[int, tuple[str, str]] = {}
         self._maybe_purged: list[str] = []  # the tracked keys up to the highest range version
         self._may_have_lost = False  # whether those may be purged at a version that is not handled
 
