@@ -150,7 +150,7 @@ class Consumer(Watcher):
             except Unavailable as error:
                 self._network.trace.note(self._host, "cannot watch", error)
             # No public sign tells a current entry from a change.
-            is_loaded = not watch._is_loading if self._is_prefix else watch._has_begun
+            is_loaded = watch._loaded is None if self._is_prefix else watch._has_begun
             if is_loaded and self._loaded == math.inf:
                 self._loaded = next(self._observer.order)
             if not self._calm and rng.random() < self._pauses:
