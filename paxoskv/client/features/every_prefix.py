@@ -114,13 +114,17 @@ class EveryOfPrefix(EveryVersion):
         if at == NO_TOP and (handled := [ver for ver, yes in self._is_handled.items() if yes]):
             # The key may have been delivered and forgotten, although members remember its changes.
             spans = [ver for ver, (low, high) in self._forgotten.items() if low <= key <= high]
-            run, _ = await self._recall(key, max(spans or handled) - 1)
-            if run and is_purged(run[0]):
-                if self._may_pass(key, run[0][VERSION], read):
-                    return run
-                if spans:  # a further purge hides where the key's new changes begin
-                    self._behind[key] = run[0]
-                    return None
+            ver = max(spans or handled)
+            run, _ = await self._recall(key, ver - 1)
+            if spans and not run:  # the members that have answered may not have thawed yet
+                chosen = await self._whole.read(self._namespace + key, ver, names_latest=False)
+                run = [to_known(ver, PURGED)] if chosen == PURGED else []
+            if run and is_purged(run[0]) and self._may_pass(key, run[0][VERSION], read):
+                return run
+            if spans and run and run[0][VERSION] > ver:  # nobody knows where its new changes begin
+                if self._behind[key][VERSION] < ver:  # a late report, which was delivered before
+                    return [to_known(ver, PURGED)]
+                return None
         return await super()._next_run(key, at, read)
 
     def _may_pass(self, key: str, ver: int, read: list[Known]) -> bool:
