@@ -119,6 +119,7 @@ class Consumer(Watcher):
         self._has_start = is_prefix and rng.random() < 0.7  # whether it begins with `after={}`
         self._loaded = -1 if self._has_start else math.inf  # when it had the current entries
         self._current: dict[str, int] = {}  # the versions of those entries
+        self._queued: set[str] = set()  # the keys of those that this client has read
         self._told: list[Told] = []
         self._announced: Entry | None = None  # by the last step's error
         self._entries: list[tuple[Entry, bool]] = []  # each with whether it must be a change
@@ -129,7 +130,7 @@ class Consumer(Watcher):
         await super()._use(kv)
 
     def _watch(self, kv: KV) -> AsyncIterator[Entry]:
-        self._announced = None
+        self._announced, self._queued = None, set()
         if not self._has_start and (self._loaded == math.inf or not self._seen):
             self._loaded, self._seen, self._told, self._current = math.inf, {}, [], {}
         self._counts[RESUMED] += bool(self._seen)
@@ -153,6 +154,7 @@ class Consumer(Watcher):
             is_loaded = watch._loaded is None if self._is_prefix else watch._has_begun
             if is_loaded and self._loaded == math.inf:
                 self._loaded = next(self._observer.order)
+                self._queued = {key for key, _, _ in watch._ready}
             if not self._calm and rng.random() < self._pauses:
                 await trio.sleep(2 * rng.random())
 
@@ -167,7 +169,8 @@ class Consumer(Watcher):
         self._network.trace.note(self._host, "sees", entry)
         if self._announced not in (None, entry):
             self.violations.append(f"{self._host} {NOT_ANNOUNCED}: {self._announced}, {entry}")
-        may_be_current = self._loaded == math.inf and entry.key not in self._seen
+        is_loading = self._loaded == math.inf or entry.key in self._queued
+        may_be_current = is_loading and entry.key not in self._seen
         if may_be_current:
             self._current[entry.key] = entry.ver
         is_excused = may_be_current or self._announced or self._follows_error(entry)
