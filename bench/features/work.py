@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from base64 import b64decode
-from collections.abc import Callable, Coroutine, Mapping
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from tempfile import TemporaryDirectory
 from threading import Timer
@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import paxoskv
 from paxoskv import KV, Entry, sync
+from paxoskv.limits import MAX_TRANSACTION_KEYS
 
 from .interfaces import Command, Gateway
 
@@ -159,6 +160,28 @@ def _command_delete(command: Command, data: Data) -> int:
     return int(json.loads(command.run("delete", "--prefix", data.prefix))["deleted"])
 
 
+def _command_transact(command: Command, data: Data) -> int:
+    puts = [
+        word for end in ("", "+") for word in ("--put", data.first + end, data.texts[data.first])
+    ]
+    return command.spawn("transact", "--if", data.first, "0", *puts).count('"host"') // 2
+
+
+def _txn(gateway: Gateway, verb: str, keys: Iterable[str], value: str = "") -> int:
+    fields = {"Verb": verb, "Value": b64encode(value.encode()).decode()}
+    operations = [{"KV": {"Key": key, **fields}} for key in keys]
+    return len(gateway.ask("PUT", "txn", json.dumps(operations).encode())["Results"])
+
+
+def _gateway_get_many(gateway: Gateway, data: Data) -> int:
+    keys, most = [*data.values], MAX_TRANSACTION_KEYS
+    return sum(_txn(gateway, "get", keys[at : at + most]) for at in range(0, len(keys), most))
+
+
+def _gateway_transact(gateway: Gateway, data: Data) -> int:
+    return sum(_txn(gateway, "set", (key, f"{key}+"), val) == 2 for key, val in data.texts.items())
+
+
 def _gateway_lock(gateway: Gateway, data: Data) -> int:
     session = gateway.ask("PUT", "session/create")["ID"]
     paths = [f"kv/{data.first}?{step}={session}" for step in ("acquire", "release")]
@@ -222,6 +245,7 @@ COMMAND: Final[dict[str, Callable[[Command, Data], int]]] = {
     "import": _command_import,
     "put": lambda cli, data: cli.spawn("put", data.first, data.texts[data.first]).count('"host"'),
     "delete_prefix": _command_delete,
+    "transact": _command_transact,
     "lock": lambda cli, data: cli.spawn("lock", data.first, "echo", "held").count("held"),
     "watch": _command_watch,
     "watch_every": _command_watch_every,
@@ -229,11 +253,13 @@ COMMAND: Final[dict[str, Callable[[Command, Data], int]]] = {
 
 GATEWAY: Final[dict[str, Callable[[Gateway, Data], int]]] = {
     "get": lambda http, data: sum(len(http.ask("GET", f"kv/{key}")) for key in data.values),
+    "get_many": _gateway_get_many,
     "scan": lambda http, data: len(http.ask("GET", f"kv/{data.prefix}?recurse")),
     "keys": lambda http, data: len(http.ask("GET", f"kv/{data.prefix}?keys")),
     "put": lambda http, d: sum(http.ask("PUT", f"kv/{k}", v.encode()) for k, v in d.texts.items()),
     # The response has no count, so `Feature.empties` is the check.
     "delete_prefix": lambda http, d: http.ask("DELETE", f"kv/{d.prefix}?recurse") * len(d.values),
+    "transact": _gateway_transact,
     "lock": _gateway_lock,
     "watch": _gateway_watch,
 }

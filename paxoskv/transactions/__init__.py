@@ -25,7 +25,17 @@ Read the modules in this order:
 - :mod:`._attempt`: steps 2 to 6, in a task that the caller cannot cancel
 """
 
-from ._plan import Compute, Function, planning
+from ._plan import Compute, Function, Plan, Seen, Writes, check_size, planning, written_version
 from ._transaction import transact
 
-__all__ = ["Compute", "Function", "planning", "transact"]
+__all__ = [
+    "Compute",
+    "Function",
+    "Plan",
+    "Seen",
+    "Writes",
+    "check_size",
+    "planning",
+    "transact",
+    "written_version",
+]

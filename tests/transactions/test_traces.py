@@ -230,3 +230,22 @@ async def test_aborted_attempts_during_its_block_do_not_run_a_job_again(write, t
             for _ in range(times):
                 await scene.abort(far, {"jobs/1": write})
         assert await scene.kv.get("jobs/1") is None
+
+
+async def test_a_function_does_not_see_the_attempts_of_its_own_call():
+    """It compares a version that was read before the call, which may itself be a put-back one."""
+
+    def plan(seen):
+        versions.append(seen["a"].ver)
+        if len(versions) < 3:
+            nursery.start_soon(scene.kv.add, "compared")
+        return {"a": Put(0)}
+
+    async with cluster() as scene, trio.open_nursery() as nursery:
+        far, versions = await scene.client(), []
+        await scene.abort(far, {"a": Put(1)})
+        await trio.sleep(2)
+        read = await far.get("a")
+        after = await far.transact(["a", "compared"], plan)
+        assert after["a"].ver > read.ver + 2
+        assert {*versions} == {read.ver}

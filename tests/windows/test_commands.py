@@ -34,6 +34,7 @@ WORKING = {
     "set": ("", "set 0 4", '"val":4'),
     "propose": ("", "ready 0 5", '"val":1'),
     "delete": ("put delete 1", "delete", '"deleted":true'),
+    "transact": ("", "--if ready 0 --put t/a 1 --put t/b 2", '"val":2'),
     "history": ("", "ready", '"ver":0'),
     "scan": ("", "read", '"key":"ready"'),
     "watch": ("", "ready --limit=1", '"val":1'),

@@ -27,9 +27,9 @@ Cached versions serve as the marks, unless they are too old. One pass is also en
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
 import trio
 
@@ -52,7 +52,9 @@ from paxoskv.paxos.operation import (
 )
 from paxoskv.paxos.purging import is_purged
 
-from .many import BYTES_PER_LOOK_UP, Pass, is_worth_a_page, joined, read_keys, read_pass
+from .many import BYTES_PER_LOOK_UP, Pass, Scanning, is_worth_a_page, joined, read_keys, read_pass
+
+_T = TypeVar("_T")
 
 _Steps: TypeAlias = dict[str, list[Known] | None]
 """The versions of the keys that have changed between two passes; None: some are unknown."""
@@ -70,21 +72,32 @@ async def has_transactions(client: Client) -> bool:
     return bool(await client.look_up("get", PAUSE, await client.begin(), waits=False))
 
 
-async def read_many(client: Client, keys: list[str], prefix: str | None, namespace: str) -> Pass:
-    """Read distinct full keys, and all that have a full prefix, with whole transactions.
+async def before_transactions(client: Client, read: Callable[[], Awaitable[_T]]) -> tuple[_T, bool]:
+    """Return the result of a read, and whether it has ended before any transaction committed."""
+    valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE
+    found, has_any = await both(read, partial(has_transactions, client))
+    return found, not (has_any or await _has_had_first(client, valid_until))
 
-    Raises:
-        TooLarge: the prefix exceeds a limit. The other errors are those of :meth:`.Client.get`.
+
+async def _has_had_first(client: Client, valid_until: float) -> bool:
+    """Return whether the first transaction has come, given that none commits before some time."""
+    return leases.now() > valid_until and await has_transactions(client)
+
+
+async def read_many(client: Client, keys: list[str], scan: Scanning | None = None) -> Pass:
+    """Read distinct full keys, and those that ``scan`` finds, with whole transactions.
+
+    The errors are those of :meth:`.Client.get`, and of ``scan``.
     """
-    read = partial(read_pass, client, keys, prefix, namespace)
-    if prefix is None and len(keys) < 2:
+    read = partial(read_pass, client, keys, scan)
+    if scan is None and len(keys) < 2:
         return await _past_intents(client, await read())
     if client.newest_known(PAUSE):
         marks = Pass(zip(keys, map(client.newest_known, keys), strict=True))
         base = await read()
-        is_marked = prefix is None and sum(_cost(marks[k], base[k]) for k in keys) <= _MAX_GAP
+        is_marked = scan is None and sum(_cost(marks[k], base[k]) for k in keys) <= _MAX_GAP
     else:
-        base, may_be_torn = await _read_with_pause(client, keys, prefix, namespace)
+        base, may_be_torn = await _read_with_pause(client, keys, scan)
         if not may_be_torn:
             return base
         is_marked = False
@@ -100,6 +113,7 @@ async def read_many(client: Client, keys: list[str], prefix: str | None, namespa
         elif earlier := await since_marks():
             marks = await read()
         else:
+            base.is_of_one_moment = base == marks
             break
         if marks.is_of_one_moment:
             return marks
@@ -117,21 +131,21 @@ async def read_many(client: Client, keys: list[str], prefix: str | None, namespa
 
 
 async def _read_with_pause(
-    client: Client, keys: list[str], prefix: str | None, namespace: str
+    client: Client, keys: list[str], scan: Scanning | None
 ) -> tuple[Pass, bool]:
     """Make a pass, and ask in its last batch whether there is a transaction that it may show."""
     cut = max(len(keys) - 1, 0) // MAX_COLUMN_KEYS * MAX_COLUMN_KEYS
-    head, keys = [await read_pass(client, keys[:cut], None, namespace)] if cut else [], keys[cut:]
+    head, keys = [await read_pass(client, keys[:cut])] if cut else [], keys[cut:]
     valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE
     rights, all_keys = client.cluster.rights, [*keys, PAUSE]
     # Only a client that may read all keys gets the pause in the same page as its own.
     fits_page = len(keys) < MAX_COLUMN_KEYS and (rights is None or rights.may_read(""))
-    is_shared = prefix is None and (fits_page or not is_worth_a_page(client, all_keys))
+    is_shared = scan is None and (fits_page or not is_worth_a_page(client, all_keys))
     if is_shared and PAUSE not in keys:
         last = await read_keys(client, all_keys)
         has_any = last.pop(PAUSE) is not None
     else:
-        read = partial(read_pass, client, keys, prefix, namespace)
+        read = partial(read_pass, client, keys, scan)
         last, has_any = await both(read, partial(has_transactions, client))
     found = joined([*head, last])
     if found.is_of_one_moment:
@@ -139,8 +153,7 @@ async def _read_with_pause(
     values = (each[VALUE] for each in found.values() if each)
     if has_any or any(value[0] == INTENT for value in values if value):
         return found, True
-    is_late = leases.now() > valid_until
-    return found, is_late and await has_transactions(client)
+    return found, await _has_had_first(client, valid_until)
 
 
 def _cost(old: Known | None, new: Known | None) -> int:

@@ -170,7 +170,7 @@ class EveryOfPrefix(EveryVersion):
         Otherwise the watch would grow with each key that has ever existed (rule R12).
         """
         keys, namespace = self._maybe_purged[-MAX_COLUMN_KEYS:], self._namespace
-        found = await read_pass(self._whole, [namespace + key for key in keys], None, namespace)
+        found = await read_pass(self._whole, [namespace + key for key in keys])
         del self._maybe_purged[-len(keys) :]
         for key in keys:
             latest = found[namespace + key]

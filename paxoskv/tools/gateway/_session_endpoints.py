@@ -43,7 +43,11 @@ async def own_session(sessions: Sessions, token: Token, id_: str) -> Session | N
     """
     if not is_session_id(id_):
         raise failed("invalid session: its id is not a UUID")
-    session = await sessions.get(id_)
+    return check_owner(await sessions.get(id_), token)
+
+
+def check_owner(session: Session | None, token: Token) -> Session | None:
+    """Return a session, or raise ``HttpError`` if it belongs to a token of another name."""
     if session is not None and session.owner != token.name:
         raise denied("the session belongs to a token of another name")
     return session

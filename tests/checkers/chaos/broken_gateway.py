@@ -63,7 +63,8 @@ async def _delete_all(self: Orphans, holders: Any) -> int:
 
 
 async def _scan_once(self: Listings, selection: Any, *, is_bulk: bool) -> Any:
-    while await self._free_orphans(listing := await self._scan(selection, is_bulk, {})):
+    scans = _listings._Scans(self._kv._whole, selection, is_bulk)
+    while await self._free_orphans(listing := await scans.scan()):
         pass
     return listing
 
