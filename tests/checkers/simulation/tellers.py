@@ -29,7 +29,7 @@ from .clerks import COMPARED, transact_and_abort, work_as_clerk
 from .clients import PATIENCE
 from .cluster import Cluster
 from .holders import Holders
-from .interludes import read_with_interludes
+from .interludes import decide_late, read_with_interludes
 from .network import Network
 from .observer import Observer
 from .processes import HERE, Processes
@@ -166,10 +166,12 @@ class Tellers(Holders):
                 self._observer.violated(f"an abort has prolonged the ttl of {entry}")
 
     async def purge_amid_reads(self) -> None:
-        """Let transactions and purges happen between the pages of a reader."""
+        """Let transactions and purges happen between the pages of a reader, and decide late."""
         connect = partial(self._cluster.client, self._cluster.addresses, 3 * PATIENCE, self._rng)
         async with connect() as reader, connect() as writer:
             await read_with_interludes(reader, writer, self._rng, self._observer.violated)
+            for _ in range(2):
+                await decide_late(writer, reader, self._rng, self._observer.violated)
         await self._outwait_intents()
 
     def _latest(self) -> dict[str, tuple[int, bytes | None]]:
