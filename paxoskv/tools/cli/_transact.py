@@ -130,7 +130,7 @@ def transact(
     command asks the cluster for the outcome, and exits with 4 unless the writes have taken effect.
     """
     if not (versions or missing or puts or deletes):
-        raise click.UsageError("give at least one --put or --delete")
+        raise click.UsageError("give at least one of --put, --delete, --if and --if-missing")
     for key, times in Counter([*(key for key, _ in puts), *deletes]).items():
         if times > 1:
             raise click.UsageError(f"give only one --put or --delete for {key!r}")

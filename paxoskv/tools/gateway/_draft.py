@@ -18,6 +18,8 @@ GETS: Final = "get", "get-or-empty"
 READS: Final = *GETS, "check-index", "check-not-exists", "check-session"
 WRITES: Final = "set", "cas", "delete", "delete-cas", "lock", "unlock"
 
+_RESULT_BYTES: Final = 200  # without the key and the value
+
 
 class Operation(NamedTuple):
     """One operation of a request. ``cas`` is its ``Index``, and ``session`` an id or ""."""
@@ -67,7 +69,7 @@ class Draft:
             if isinstance(new, str):
                 self.errors[number] = new
                 continue
-            if new is not None and number not in delayed:
+            if new is not None:
                 # No index matches this version. A lock of Python stays one until the commit.
                 version = version._replace(content=new, leased=False, stored=None)
                 self.written[key], self._versions[key] = new, version
@@ -75,6 +77,13 @@ class Draft:
                 self._shown.append((each, version, key in self.written))
         self.errors = delayed or self.errors  # Consul checks these first, and stops there
         return {} if self.errors else self.written
+
+    @property
+    def size(self) -> int:
+        """About how many bytes the results take as JSON."""
+        values = [now.content.value or b"" for each, now, _ in self._shown if each.verb in GETS]
+        rest = sum(_RESULT_BYTES + len(each.key) for each, *_ in self._shown)
+        return sum(map(len, values)) * 4 // 3 + rest
 
     def results(self, written_version: Callable[[str], int]) -> list[dict[str, Any]]:
         """Return the results in Consul's form, given the version that each written key has got."""

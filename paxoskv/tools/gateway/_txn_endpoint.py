@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, TypeAlias
 
 from paxoskv._base.gateway_keys import Content, session_key
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.client.client import NOTHING
 from paxoskv.client.features.atomic_reads import read_many
 from paxoskv.entry import Entry
 from paxoskv.limits import MAX_TRANSACTION_KEYS
@@ -35,7 +35,7 @@ from ._refusals import bad_request, contended, too_large, unsupported
 from ._session_endpoints import check_owner, is_session_id
 from ._sessions import Session
 from ._writes import encoded, entry_of, settling
-from .limits import MAX_ATTEMPTS
+from .limits import MAX_ATTEMPTS, MAX_TRANSACTION_READ_BYTES
 from .tokens import Token
 
 _KINDS: Final = "kv", "node", "service", "check"
@@ -65,7 +65,7 @@ async def transaction(store: Store, call: ApiCall) -> Response:
         return _failure(errors)
     operations = [each for each in parsed if isinstance(each, Operation)]
     async with call.slot():
-        draft, versions = await _run(store, call.token, operations)
+        draft, versions = await _run(store, call, operations)
     if draft.errors:
         return _failure(draft.errors)
     return as_json({"Results": draft.results(versions), "Errors": None})
@@ -101,14 +101,14 @@ def _parse(token: Token, given: object) -> Operation | str:
     return Operation(verb, key, value, flags, cas, id_.lower() if verb in _WITH_SESSION else "")
 
 
-async def _run(store: Store, token: Token, operations: list[Operation]) -> _Outcome:
+async def _run(store: Store, call: ApiCall, operations: list[Operation]) -> _Outcome:
     verbs = [each.verb for each in operations]
     if len(verbs) == 1 and verbs[0] in WRITES and verbs[0] not in _WITH_SESSION:
         return await _write_one(store, operations)
-    run = _get if all(each in GETS for each in verbs) else partial(_transact, token=token)
+    run = _get if all(each in GETS for each in verbs) else _transact
     for _ in range(MAX_ATTEMPTS):
         try:
-            return await run(store, operations)
+            return await run(store, call, operations)
         except _OrphansError as error:
             await map_concurrently(store.keys.read, error.args)
     raise contended()
@@ -125,24 +125,29 @@ async def _write_one(store: Store, operations: list[Operation]) -> _Outcome:
     return drafts[0], lambda _: written.ver if written else 0
 
 
-async def _get(store: Store, operations: list[Operation]) -> _Outcome:
+async def _get(store: Store, call: ApiCall, operations: list[Operation]) -> _Outcome:
     seen = await read_many(store.kv._whole, [*{each.key: None for each in operations}])
+    _check_read(operations, seen)
     found = {key: to_version(entry_of(key, known)) for key, known in seen.items()}
     holders = [*{each.content.session for each in found.values()} - {""}]
     sessions = await map_concurrently(store.sessions.get, holders) if holders else ()
     _check_holders(found, {each.id for each in sessions if each}.__contains__)
     (draft := Draft(store.keys, found)).run(operations)
+    call.request.until_sent.enter_context(call.share.buffering(draft, draft.size))
     return draft, lambda _: 0
 
 
-async def _transact(store: Store, operations: list[Operation], token: Token) -> _Outcome:
+async def _transact(store: Store, call: ApiCall, operations: list[Operation]) -> _Outcome:
     keys, sessions = [*{each.key: None for each in operations}], store.sessions
     last: list[_Outcome] = []
+    reserved = call.request.until_sent.enter_context(ExitStack())
 
     def draft_writes(seen: Seen, read: Callable[[str], Entry | None]) -> Writes:
         def own_session(id_: str) -> Session | None:
-            return check_owner(sessions.get_in(read, id_), token) if is_session_id(id_) else None
+            session = sessions.get_in(read, id_) if is_session_id(id_) else None
+            return check_owner(session, call.token)
 
+        _check_read(operations, seen)
         found = {key: to_version(read(key), seen[key]) for key in keys}
         for key, each in found.items():
             if each.content.former and not sessions.is_delaying_in(read, each.content.former):
@@ -150,9 +155,12 @@ async def _transact(store: Store, operations: list[Operation], token: Token) -> 
         _check_holders(found, partial(sessions.get_in, read))
         draft, writes, size = Draft(store.keys, found, own_session), Writes(), 0
         last[:] = [(draft, lambda key: written_version(seen[key]))]
+        # A key that is set and deleted gets a tombstone, or its result would name an unused index.
         for key, content in draft.run(operations).items():
-            if (new := encoded(to_write(key, content), seen[key])) is not NOTHING:
-                writes[key], size = new, check_size(size, key, value_of(seen[key]), new)
+            writes[key] = encoded(to_write(key, content))
+            size = check_size(size, key, value_of(seen[key]), writes[key])
+        reserved.close()  # the room for the results is taken before the commit
+        reserved.enter_context(call.share.buffering(draft, draft.size))
         return writes
 
     def compute(seen: Seen) -> Plan:
@@ -177,9 +185,21 @@ async def _transact(store: Store, operations: list[Operation], token: Token) -> 
         store.kv, partial(transact, store.kv._whole, "", listed, compute, None, _MAX_KEYS)
     )
     draft, _ = last[0]
-    for key, content in () if draft.errors else draft.written.items():
-        store.keys.remember(key, content.session)
+    if not draft.errors:
+        for key, content in draft.written.items():
+            store.keys.remember(key, content.session)
     return last[0]
+
+
+def _check_read(operations: list[Operation], seen: Seen) -> None:
+    """Raise ``HttpError`` if the values are too large. Each counts once for each operation."""
+    sizes, total = {key: len(value_of(known) or b"") for key, known in seen.items()}, 0
+    for each in operations:
+        total += sizes[each.key]
+        sizes[each.key] = max(sizes[each.key], len(each.value))
+    if total > MAX_TRANSACTION_READ_BYTES:
+        limit = f"{MAX_TRANSACTION_READ_BYTES} bytes of stored values; use several requests"
+        raise too_large("the transaction", limit)
 
 
 def _check_holders(found: dict[str, Version], lives: Callable[[str], Any]) -> None:

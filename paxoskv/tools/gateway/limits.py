@@ -12,6 +12,10 @@ MAX_VALUE_BYTES: Final = 512 * KIB
 MAX_BODY_BYTES: Final = 1 * MIB
 """The longest body of a request, which leaves room for a value in base64."""
 
+MAX_TRANSACTION_READ_BYTES: Final = 8 * MIB
+"""The most bytes of values that the operations of a transaction meet. They are converted in one
+step, during which the gateway answers no renewal of a session."""
+
 MAX_LISTING_KEYS: Final = 100_000
 MAX_LISTING_BYTES: Final = 64 * MIB
 """The most keys in a listing, and the most bytes of their names and values."""

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from functools import partial
 from itertools import count
 from typing import Any
@@ -12,13 +10,11 @@ from typing import Any
 import pytest
 import trio
 
-from paxoskv import Delete, Put
-from paxoskv._base.tasks import background_nursery
+from paxoskv import Put
 from paxoskv.client.client import Client as ClusterClient
-from paxoskv.client.features import many
 from paxoskv.intents import RECORD, is_intent
 from paxoskv.paxos.operation import VALUE
-from paxoskv.tools.gateway.limits import MAX_VALUE_BYTES
+from paxoskv.tools.gateway.limits import MAX_BUFFERED_BYTES, MAX_VALUE_BYTES
 from tests.support.waiting import eventually
 
 from .site import Client, Reply, Site, open_site
@@ -131,6 +127,36 @@ async def test_only_a_lone_write_may_replace_the_largest_value() -> None:
         assert await site.kv.latest("b") is None
 
 
+async def test_the_values_that_it_meets_are_limited() -> None:
+    async with open_site() as site:
+        large, gets = op("set", "a", bytes(MAX_VALUE_BYTES)), [op("get", "a")] * 17
+        assert (await txn(site.http, large, *gets)).status == 413
+        assert await site.kv.latest("a") is None
+        await txn(site.http, large)
+        assert (await txn(site.http, *gets)).status == 413
+
+
+async def test_the_room_for_its_results_is_taken_before_it_commits() -> None:
+    async with open_site() as site:
+        await site.kv.put("a", bytes(50_000))
+        shares, operations = site.gateway.shares, (op("cas", "b", Index=0), op("get", "a"))
+        shares.buffers.take("other", taken := MAX_BUFFERED_BYTES - 60_000)
+        assert (await txn(site.http, *operations)).status == 429
+        assert (await txn(site.http, op("get", "a"))).status == 429
+        assert await site.kv.latest("b") is None
+        shares.buffers.give_back("other", 10_000)
+        assert (await txn(site.http, *operations)).status == 200
+        await eventually(lambda: shares.buffers.used == taken - 10_000)
+
+
+async def test_the_index_of_a_key_that_is_deleted_at_once_never_matches() -> None:
+    async with open_site() as site:
+        [index] = indexes(await txn(site.http, op("set", "a"), op("delete", "a")))
+        for _ in range(3):
+            await site.http.does("PUT kv/a")
+            assert not await site.http.does(f"PUT kv/a?cas={index}")
+
+
 # --- sessions and rights -------------------------------------------------------------------------
 
 
@@ -192,6 +218,14 @@ async def test_a_key_that_a_transaction_has_locked_is_freed_without_a_request() 
         await site.expire(session)
         with trio.fail_after(5):
             assert (await anext(site.kv.watch("a", 1))).deleted
+
+
+async def test_a_value_with_a_ttl_is_locked_only_once_it_is_replaced() -> None:
+    async with open_site() as site:
+        await site.kv.put("a", b"", ttl=60)
+        take = op("lock", "a", Session=(await site.http.session()).upper())
+        assert "already held" in errors(await txn(site.http, take))[0]
+        assert (await txn(site.http, op("set", "a"), take)).status == 200
 
 
 async def test_a_lock_of_python_is_not_overwritten() -> None:
@@ -267,6 +301,26 @@ async def test_an_unknown_outcome_is_settled(keys: str, monkeypatch: pytest.Monk
         assert indexes(done)[1:] == [(await site.http(f"GET kv/{key}")).index for key in keys]
 
 
+async def test_a_transaction_that_has_certainly_failed_is_repeated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its decision comes so late that the members have aborted it, and so does the ``settle``."""
+
+    async def late_settle(error: Any) -> bool:
+        await site.kv.get_many(["a", "b"])  # this waits for the abort
+        answers.append(await site.own.settle(error))
+        return answers[-1]
+
+    async with open_site() as site:
+        await site.kv.transact([], lambda _: {"first": Put(1), "transaction": Put(1)})
+        (_, http), answers = await site.start(impatient := site.kv.with_timeout(0.2)), []
+        impatient.settle = late_settle
+        before_write(monkeypatch, lambda key, _: key.endswith(RECORD), partial(trio.sleep, 4))
+        assert (await txn(http, op("set", "a", b"1"), op("set", "b", b"2"))).status == 200
+        assert answers == [False]
+        assert (await site.kv.get("b")).val == b"2"
+
+
 # --- reads ---------------------------------------------------------------------------------------
 
 
@@ -286,49 +340,3 @@ async def test_reads_alone_cost_what_get_many_does() -> None:
         gets = await rounds(lambda: txn(site.http, *(op("get", key) for key in keys)))
         assert gets == await rounds(lambda: site.own.get_many(keys))
         assert await rounds(lambda: site.http("GET kv/k?recurse")) == 1
-
-
-@asynccontextmanager
-async def moving_token(site: Site, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[str]]:
-    """Keep moving one value between some keys, and let a read of each page see several moves."""
-    keys, page, moves = ["p/a/0", "p/a/1", "p/b/0", "p/b/1"], ClusterClient.page, [0]
-
-    async def move() -> None:
-        for number in count():
-            old, new = keys[number % 4], keys[(number + 1) % 4]
-            await site.kv.transact([], lambda _, old=old, new=new: {old: Delete(), new: Put(b"x")})
-            moves[0] += 1
-
-    async def slow_page(client: Any, *args: Any, **options: Any) -> Any:
-        found, goal = await page(client, *args, **options), moves[0] + 1 + next(pages) % 3
-        await eventually(lambda: moves[0] >= goal)
-        return found
-
-    pages = count()
-    await site.kv.put(keys[0], b"x")
-    monkeypatch.setattr(ClusterClient, "page", slow_page)
-    async with background_nursery() as nursery:
-        nursery.start_soon(move)
-        yield keys
-
-
-@pytest.mark.heavy
-@pytest.mark.parametrize("query", ["recurse", "recurse&stale", "keys"])
-async def test_no_listing_shows_half_of_a_transaction(
-    query: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The token has two prefixes, so each scan has two pages."""
-    async with open_site(anonymous=False) as site:
-        http = await site.token("reader", read=("p/a/", "p/b/"))
-        async with moving_token(site, monkeypatch):
-            for _ in range(4):
-                assert len(await http.does(f"GET kv/p/?{query}")) == 1
-
-
-async def test_a_prefix_beyond_the_reach_of_get_many_is_still_listed(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(many, "MAX_PREFIX_KEYS", 2)
-    async with open_site() as site:
-        await txn(site.http, *(op("set", key) for key in "abc"))
-        assert [*await stored(site)] == [*"abc"]
