@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 import click
 
 from paxoskv.entry import Delete, Entry, Put, Write
-from paxoskv.errors import Compacted, Unavailable
+from paxoskv.errors import Compacted, PaxosKVError, Unavailable
 from paxoskv.intents import is_unwritten_since
 from paxoskv.kv import KV, transact_with
 from paxoskv.locks import is_queue
-from paxoskv.paxos.operation import VERSION, value_of
+from paxoskv.paxos.operation import VALUE, VERSION, value_of
 from paxoskv.transactions import Plan, Seen, planning, written_version
 from paxoskv.values import encode_value, to_entry
 
@@ -26,8 +27,8 @@ from ._params import VERSION as VERSION_TYPE
 from ._values import from_word
 
 
-class _ConditionError(Exception):
-    """Some conditions are false. Each argument says why."""
+class _ConditionError(PaxosKVError):
+    """A condition is false. As a ``PaxosKVError``, it is no bug if Ctrl-C comes with it."""
 
 
 @dataclass
@@ -50,7 +51,7 @@ class _Request:
 
         def compute(seen: Seen) -> Plan:
             if failures := self._failures(seen):
-                return Plan([], _ConditionError(*failures))
+                return Plan([], _ConditionError("; ".join(failures)))
             used, new = plan(seen)
             if not isinstance(new, Exception):
                 written[:] = (to_entry(key, written_version(seen[key]), new[key]) for key in new)
@@ -71,7 +72,7 @@ class _Request:
         failures = [f"{key!r} has a value" for key in self.missing if value_of(seen[key])]
         for key, ver in self.versions:
             if not is_unwritten_since(ver, latest := seen[key]):
-                now = f"at version {latest[VERSION]}" if latest else "missing"
+                now = f"at version {latest[VERSION]}" if latest and latest[VALUE] else "missing"
                 failures.append(f"{key!r} is {now}, not at version {ver}")
         return failures
 
@@ -128,9 +129,11 @@ def transact(
 
     A --put over a value that expires needs --keep-ttl or --no-keep-ttl. After a timeout, the
     command asks the cluster for the outcome, and exits with 4 unless the writes have taken effect.
+    After Ctrl-C, the outcome is unknown.
     """
     if not (versions or missing or puts or deletes):
         raise click.UsageError("give at least one of --put, --delete, --if and --if-missing")
+    _refuse_options([*dict(versions), *missing, *chain(*puts), *deletes])
     for key, times in Counter([*(key for key, _ in puts), *deletes]).items():
         if times > 1:
             raise click.UsageError(f"give only one --put or --delete for {key!r}")
@@ -141,11 +144,22 @@ def transact(
     try:
         written = client.call(_Request(versions, missing, writes).run)
     except _ConditionError as error:
-        note(f"paxoskv: nothing was written: {'; '.join(error.args)}")
+        note(f"paxoskv: nothing was written: {error}")
         return EXIT_TAKEN
     for entry in written:
         show_entry(entry, as_json)
     return 0
+
+
+def _refuse_options(words: list[str]) -> None:
+    """Refuse an option as a key or value. After an empty variable, a condition would be lost."""
+    ctx = click.get_current_context()
+    options = {
+        name for each in ctx.command.get_params(ctx) for name in (*each.opts, *each.secondary_opts)
+    }
+    for word in words:
+        if (name := word.partition("=")[0]) in options:
+            raise click.UsageError(f"a KEY or VALUE is missing before {name}")
 
 
 def _value(key: str, word: str, is_text: bool) -> Any:

@@ -64,13 +64,13 @@ class Draft:
             if each.verb == "lock" and version.content.former:
                 delayed[number] = f"failed to lock key {quoted(key)} due to lock delay"
             new = self._apply(each, version, quoted(key))
-            if isinstance(new, Content) and new.value is not None and version.is_python_lock:
-                new = f"failed to set key {quoted(key)}: {PYTHON_LOCK}"
+            if isinstance(new, Content) and version.is_python_lock:
+                new = f"failed to write key {quoted(key)}: {PYTHON_LOCK}"
             if isinstance(new, str):
                 self.errors[number] = new
                 continue
             if new is not None:
-                # No index matches this version. A lock of Python stays one until the commit.
+                # Without `stored`, no index matches this version.
                 version = version._replace(content=new, leased=False, stored=None)
                 self.written[key], self._versions[key] = new, version
             if version.exists or each.verb == "get-or-empty":

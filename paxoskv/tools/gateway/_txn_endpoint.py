@@ -12,7 +12,7 @@ A key whose holder has ended is first freed, as for any request, and the operati
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from http import HTTPStatus
@@ -82,15 +82,13 @@ def _parse(token: Token, given: object) -> Operation | str:
     if kinds.keys() - {"kv"}:
         raise unsupported("paxoskv supports only KV operations")
     fields = to_fields(kinds.get("kv"), _FIELDS)
-    try:
-        verb, key, id_ = (
-            fields.get(each, "").encode().decode() for each in ("verb", "key", "session")
-        )
-        # Like Go, skip line breaks: many encoders wrap their lines.
-        text = fields.get("value", "").replace("\r", "").replace("\n", "")
-        value = b64decode(text, validate=True)
-    except (AttributeError, TypeError, ValueError):
-        raise bad_request("Request decode failed: invalid Verb, Key, Value or Session") from None
+    verb, key, id_, text = (_text(fields, name) for name in ("Verb", "Key", "Session", "Value"))
+    try:  # like Go, skip line breaks: many encoders wrap their lines
+        value = b64decode(text.replace("\r", "").replace("\n", ""), validate=True)
+    except ValueError:
+        raise bad_request(
+            f"Request decode failed: the Value of {quoted(key)} is not base64"
+        ) from None
     if verb in {"get-tree", "delete-tree"}:
         raise unsupported(f"paxoskv cannot make {verb} atomic; use /v1/kv/ with ?recurse")
     if not key or verb not in READS + WRITES:
@@ -99,6 +97,13 @@ def _parse(token: Token, given: object) -> Operation | str:
     check_value_size(len(value))
     flags, cas = (to_number(fields.get(name.lower(), 0), name) for name in ("Flags", "Index"))
     return Operation(verb, key, value, flags, cas, id_.lower() if verb in _WITH_SESSION else "")
+
+
+def _text(fields: Mapping[str, Any], name: str) -> str:
+    try:
+        return str.encode(fields.get(name.lower(), "")).decode()
+    except (TypeError, UnicodeError):
+        raise bad_request(f"Request decode failed: a {name} is not text in UTF-8") from None
 
 
 async def _run(store: Store, call: ApiCall, operations: list[Operation]) -> _Outcome:
@@ -118,6 +123,8 @@ async def _write_one(store: Store, operations: list[Operation]) -> _Outcome:
     key, drafts = operations[0].key, list[Draft]()
 
     def decide(old: Version) -> Content | None:
+        if operations[0].verb.startswith("delete"):  # as a DELETE does, it frees a stuck lock
+            old = old._replace(is_python_lock=False)
         drafts[:] = [Draft(store.keys, {key: old})]
         return drafts[0].run(operations).get(key)
 

@@ -15,6 +15,7 @@ from paxoskv.client.client import Client as ClusterClient
 from paxoskv.intents import RECORD, is_intent
 from paxoskv.paxos.operation import VALUE
 from paxoskv.tools.gateway.limits import MAX_BUFFERED_BYTES, MAX_VALUE_BYTES
+from tests.support.queues import OTHER
 from tests.support.waiting import eventually
 
 from .site import Client, Reply, Site, open_site
@@ -234,8 +235,17 @@ async def test_a_lock_of_python_is_not_overwritten() -> None:
         for operations in [op("set", "lock")], [take], [op("delete", "lock"), take]:
             assert errors(await txn(site.http, *operations))
             assert errors(await txn(site.http, *operations, op("set", "a")))
+        assert errors(await txn(site.http, op("delete", "lock"), op("set", "a")))
         assert not held.lost
         assert await site.kv.latest("a") is None
+
+
+async def test_a_lone_delete_frees_a_stuck_lock_of_python() -> None:
+    async with open_site() as site:
+        await site.kv.put("lock", [OTHER], ttl=600)
+        assert errors(await txn(site.http, op("set", "lock")))
+        assert (await txn(site.http, op("delete", "lock"))).status == 200
+        assert await site.kv.get("lock") is None
 
 
 async def test_a_token_needs_each_key_and_its_own_session() -> None:
