@@ -13,6 +13,7 @@ whether the keys record it once or not at all.
 
 from __future__ import annotations
 
+import json
 import math
 import pickle
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
@@ -20,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 import trio
 
@@ -75,8 +76,13 @@ class Account(NamedTuple):
     has_note: bool = False
 
 
+def _decoded(val: Any) -> Any:
+    """Return the value of an account or a cheque. Over HTTP, it is JSON in bytes."""
+    return json.loads(val) if isinstance(val, bytes) else val
+
+
 def account_of(entry: Entry | None) -> Account:
-    return Account(*(entry and entry.val) or ())
+    return Account(*_decoded(entry and entry.val) or ())
 
 
 def runs_in(seen: Mapping[str, Entry], accounts: Iterable[str]) -> dict[str, str]:
@@ -87,7 +93,7 @@ def runs_in(seen: Mapping[str, Entry], accounts: Iterable[str]) -> dict[str, str
 def check_books(seen: Mapping[str, Entry]) -> Iterator[str]:
     """Yield what is wrong with the entries of all keys, if those contain no half of a transfer."""
     accounts = {key: account_of(seen.get(key)) for key in ACCOUNTS}
-    cheques = [seen[key].val for key in CHEQUES if key in seen]
+    cheques = [_decoded(seen[key].val) for key in CHEQUES if key in seen]
     if total := sum(each.balance for each in accounts.values()) + sum(cheques):
         yield f"the balances add up to {total}: {accounts}, and cheques of {cheques}"
     for key, account in accounts.items():
@@ -127,6 +133,8 @@ class Teller:
         tolerated: the errors that faults may cause, besides ``Unavailable``.
         steps: how often it takes each, in proportion.
     """
+
+    LOCK: ClassVar[str] = VAULT
 
     kv: KV
     name: str
@@ -236,7 +244,7 @@ class Teller:
 
         def move(seen: Mapping[str, Entry]) -> dict[str, Put | Delete]:
             old, paid = account_of(seen.get(key)), seen.get(cheque)
-            new = old._replace(balance=old.balance + (paid.val if paid else -amount))
+            new = old._replace(balance=old.balance + (_decoded(paid.val) if paid else -amount))
             return {
                 key: Put(self._stamped(call, key, new)),
                 cheque: Delete() if paid else Put(amount),
@@ -260,7 +268,7 @@ class Teller:
         fence: Held | None,
     ) -> bool:
         if fence is not None:
-            self.write({"event": "fenced", "call": call, "token": fence.token})
+            self.write({"event": "fenced", "call": call, "lock": self.LOCK, "token": fence.token})
 
         def move(seen: Mapping[str, Entry]) -> dict[str, Put | Delete]:
             run = self._ran(call, runs_in(seen, accounts), amounts)
@@ -294,7 +302,7 @@ class Teller:
 
     async def _update(self, kv: KV, call: str) -> bool:
         key = self.rng.choice(ACCOUNTS)
-        await kv.update(key, lambda val: self._stamped(call, key, Account(*val or ())))
+        await kv.update(key, lambda val: self._stamped(call, key, Account(*_decoded(val) or ())))
         return True
 
     async def _compare_and_set(self, kv: KV, call: str) -> bool:
@@ -371,7 +379,8 @@ class Teller:
 
     def _fenced_off(self, token: int) -> None:
         name = f"{self.name}:{next(self._serials)}"
-        self.write({"event": "fenced off", "call": name, "token": token, "at": self.clock()})
+        loss = {"event": "fenced off", "call": name, "at": self.clock()}
+        self.write(loss | {"lock": self.LOCK, "token": token})
 
     def _stamped(self, call: str, key: str, old: Account) -> list[object]:
         return [*old._replace(run=self._ran(call, {key: old.run}, [key]))]
@@ -387,14 +396,14 @@ class Teller:
 def counts(events: Iterable[Event]) -> Iterator[str]:
     """Yield words for the calls that have ended, such as "bank transfer".
 
-    Of those that have had no effect, it counts only the settled ones and the fenced ones.
+    Of those that have had no effect, it counts only the settled, fenced and HTTP ones.
     """
     for each in events:
         if each["event"] != "ended":
             continue
         if each["is_done"]:
             yield f"bank {each['kind']}"
-        elif each["kind"].startswith(("settled", "fenced")):
+        elif each["kind"].startswith(("settled", "fenced", "HTTP")):
             yield f"bank {each['kind']} without effect"
 
 

@@ -120,6 +120,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert result.steps["jobs skipped"], report
     for step in "transfer", "fenced", "get_many", "get_prefix":
         assert result.steps[f"bank {step}"], report
+        assert result.steps[f"bank HTTP {step}"], report
 
 
 @pytest.mark.slow

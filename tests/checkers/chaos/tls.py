@@ -15,12 +15,14 @@ from bench.harness.certificates import Files, certify, make_ca
 from paxoskv._base.rights import Rights
 from paxoskv.net.tls import reloading_context
 
-from .keys import HTTP, UNRECORDED
+from .keys import BANK, HTTP, UNRECORDED
 
 LIMITED = {
     "application": Rights(("",), ("e", "g", "hot", "warm", UNRECORDED)),
     "reader": Rights(("",)),
-    "gateway": Rights((".gateway/tokens/",), (HTTP, ".gateway/sessions/", ".gateway/shadows/")),
+    "gateway": Rights(
+        (".gateway/tokens/",), (HTTP, BANK, ".gateway/sessions/", ".gateway/shadows/")
+    ),
 }
 """The rights of each role. Without the feature, these certificates are full ones."""
 

@@ -11,9 +11,9 @@ An event has the name of its ``call``, and is one of:
 - "ended", ``at`` a time. ``is_done`` tells whether its last run has taken effect, or none has.
   A call whose outcome is unknown has no such event;
 - "gathered": it has got the ``reads``, each at a moment of its own, but with whole transactions;
-- "fenced": it may take effect only while the holder with a ``token`` has the one lock;
-- "fenced off": ``at`` a time, all holders below a ``token`` had lost that lock. This is no call, so
-  its name has no other event.
+- "fenced": it may take effect only while the holder with a ``token`` has the ``lock``;
+- "fenced off": ``at`` a time, all holders below a ``token`` had lost the ``lock``. This is no call,
+  so its name has no other event.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def _cycle(
     moments = [*by_kind["began"], *by_kind["ended"], *by_kind["fenced off"]]
     moments.sort(key=lambda each: (each["at"], each["event"]))
     losses = [each for each in moments if each["event"] == "fenced off"]
-    tokens = {each["call"]: each["token"] for each in by_kind["fenced"]}
+    fences = {each["call"]: each for each in by_kind["fenced"]}
     nodes = {(each["event"], each["call"]): None for each in moments}
     for earlier, later in pairwise(nodes):
         order.add(later, earlier)
@@ -115,8 +115,9 @@ def _cycle(
         name = run["run"]
         order.add(name, ("began", run["call"]), *run["reads"].values())
         order.add(("ended", run["call"]), name)
-        if (token := tokens.get(run["call"])) is not None:
-            for loss in [each for each in losses if each["token"] > token][:1]:
+        if fence := fences.get(run["call"]):
+            of_lock = (each for each in losses if each.get("lock") == fence.get("lock"))
+            for loss in [each for each in of_lock if each["token"] > fence["token"]][:1]:
                 order.add(("fenced off", loss["call"]), name)
         for key, read in run["reads"].items():
             if (overwriter := following[key].get(read)) not in {None, name}:

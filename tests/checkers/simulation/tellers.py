@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import pairwise
@@ -19,7 +19,8 @@ from paxoskv.intents import PAUSE, RECORD_SLOTS, intent_of, is_intent
 from paxoskv.locks import to_queue
 from paxoskv.transactions import _transaction
 from paxoskv.values import to_entry
-from tests.checkers.chaos.bank import ACCOUNTS, KEYS, STEPS, Account, Teller, check_bank
+from tests.checkers.chaos.bank import ACCOUNTS, KEYS, STEPS, Teller, account_of, check_bank
+from tests.checkers.chaos.http_teller import HttpKV, HttpTeller
 from tests.checkers.chaos.keys import BANK, QUEUE, VAULT
 from tests.checkers.chaos.stalls import stalls
 from tests.checkers.linearizability.history import Event
@@ -28,6 +29,7 @@ from .aborts import PUT_BACK, written_at
 from .clerks import COMPARED, transact_and_abort, work_as_clerk
 from .clients import PATIENCE
 from .cluster import Cluster
+from .gateways import Gateways
 from .holders import Holders
 from .interludes import decide_late, read_with_interludes
 from .network import Network
@@ -97,6 +99,8 @@ class Tellers(Holders):
     async def run(self, nursery: trio.Nursery, until: float) -> None:
         """Kill and replace processes until a time, some in mid-commit, and then kill all."""
         self._pause = 2 * until / AIM
+        if "gateways" in self._work:  # otherwise, hardly any cas over HTTP would win
+            self._pause *= 8
 
         def on_stall() -> None:
             if HERE.get() in self.hosts[1:] and self._rng.random() < 0.3:
@@ -107,6 +111,20 @@ class Tellers(Holders):
             _with_low_limits(self._rng),
         ):
             await super().run(nursery, until)
+
+    async def use(
+        self, gateways: Gateways, nursery: trio.Nursery, faults: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Let a further teller use gateways, during some faults and for its last calls."""
+        await trio.sleep(self._round_trip)  # only clients that open after `run` has begun stall
+        gateways.timeout += 20 * self._round_trip  # a transaction takes many, and waits for rivals
+        gateways.lives = 3.0, 10.0, 100.0  # a dead gateway's intents block their keys for seconds
+        kv, clock = HttpKV(gateways.send, 4 + gateways.timeout), self._observer.order.__next__
+        rng = Random(self._rng.random())
+        teller = HttpTeller(kv, "http", clock, self._write, rng, self._round_trip)
+        with gateways.running(nursery):
+            async with teller.working(self._pause / 32, 10 * PATIENCE):
+                await gateways.suffer(nursery, faults)
 
     async def _live(self, host: str) -> None:
         async def work(teller: Teller) -> None:
@@ -197,7 +215,8 @@ class Tellers(Holders):
         This is stricter than the check of the events, which needs a call that has seen the loss.
         """
         chosen = self._observer.chosen
-        tokens = {each["call"]: each["token"] for each in self.events if each["event"] == "fenced"}
+        fenced = (each for each in self.events if each["event"] == "fenced")
+        tokens = {each["call"]: each["token"] for each in fenced if each["lock"] == VAULT}
         runs = {each["run"]: each for each in self.events if each["event"] == "ran"}
         vault = [each for (key, _), each in sorted(chosen.items()) if key == VAULT]
         for (key, ver), staged in chosen.items():
@@ -207,7 +226,7 @@ class Tellers(Holders):
                 or outcome.proposal.value != intent.after
             ):
                 continue
-            run = runs[Account(*to_entry(key, ver, intent.after).val).run]
+            run = runs[account_of(to_entry(key, ver, intent.after)).run]
             if (token := tokens.get(run["call"])) is None:
                 continue
             earlier = [each for each in vault if each.order < staged.order]
