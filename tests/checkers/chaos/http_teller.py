@@ -148,7 +148,7 @@ class HttpTeller(Teller):
     async def _lead(self) -> None:
         """Let a new session hold the lock for some steps, and lose it in one of three ways."""
         (way,) = self.rng.choices(("release", "destroy", "expire"), (5, 5, 1))
-        settings = {"TTL": "1s" if way == "expire" else "60s", "LockDelay": "0s"}
+        settings = {"LockDelay": "0s"} | ({"TTL": "1s"} if way == "expire" else {})
         session = (await self.kv.request("PUT", "session/create", settings)).json["ID"]
         with suppress(OutcomeLost, Unavailable):
             token = (await self.kv.txn(_op("lock", LEADER, Session=session)))[LEADER].ver
@@ -161,7 +161,7 @@ class HttpTeller(Teller):
             if way == "release":
                 await self.kv.txn(_op("unlock", LEADER, Session=session))
                 self._fenced_off(token + 1)
-        while not await self._destroy(session):  # noqa: ASYNC110 - it may hold the lock
+        while not await self._destroy(session):  # noqa: ASYNC110 - it may hold the lock for ever
             await trio.sleep(self.round_trip)
 
     async def _destroy(self, session: str) -> bool:
@@ -172,10 +172,10 @@ class HttpTeller(Teller):
             return True
         return False
 
-    async def _fenced(self, kv: Any, call: str) -> bool:
+    async def _fenced(self, kv: Any, call: str) -> bool | None:
         """Write with the latest session that has held the lock, even if it has lost it."""
         step = self.rng.choice((self._transfer, self._stamp))
-        return self._fence is not None and await step(kv, call, self._fence)
+        return self._fence and await step(kv, call, self._fence)
 
     def _end(self, call: str, kind: str, *, is_done: bool) -> None:
         super()._end(call, f"HTTP {kind}", is_done=is_done)

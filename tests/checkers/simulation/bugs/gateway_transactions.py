@@ -10,11 +10,17 @@ from tests.checkers.chaos import http_teller, stalls
 from tests.checkers.linearizability.transactions import HALF, NO_ORDER, TORN, UNWANTED
 from tests.support.breaks import replacement
 
+from .features import BUSY_LISTINGS
 from .table import Runs, bug
 
 BANK = Runs("bank+gateways", 4.0, (), brief=False, seeds=60)
 FENCES = BANK.but(setup=[replacement(http_teller, "STEPS", {"fenced": 3, "get_many": 1})])
-LISTINGS = BANK.but(setup=[replacement(http_teller, "STEPS", {"transfer": 1, "get_prefix": 1})])
+LISTINGS = BANK.but(
+    setup=[
+        *BUSY_LISTINGS.setup,
+        replacement(http_teller, "STEPS", {"transfer": 1, "get_prefix": 1}),
+    ]
+)
 LATE = BANK.but(setup=[replacement(stalls, "LATE_DECISIONS", 0.3)])
 
 
