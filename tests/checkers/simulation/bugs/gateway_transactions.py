@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import trio
+
 from paxoskv import Unavailable
 from paxoskv.tools.gateway import _listings, _txn_endpoint
 from paxoskv.tools.gateway._draft import READS
 from paxoskv.tools.gateway._refusals import conflict
-from tests.checkers.chaos import http_teller, stalls
+from tests.checkers.chaos import http_teller
 from tests.checkers.linearizability.transactions import HALF, NO_ORDER, TORN, UNWANTED
+from tests.checkers.simulation import gateways
 from tests.support.breaks import replacement
 
 from .features import BUSY_LISTINGS
@@ -21,7 +24,9 @@ LISTINGS = BANK.but(
         replacement(http_teller, "STEPS", {"transfer": 1, "get_prefix": 1}),
     ]
 )
-LATE = BANK.but(setup=[replacement(stalls, "LATE_DECISIONS", 0.3)])
+LATE = BANK.but(
+    setup=[replacement(gateways, "UNLUCKY", 0.5), replacement(http_teller, "STEPS", {"stamp": 1})]
+)
 
 
 @bug(_txn_endpoint, "_run", BANK, f"^{HALF}")
@@ -44,6 +49,7 @@ def a_txn_checks_the_session_beforehand(right):
         if operations[0].verb != "check-session":
             return await right(store, token, operations)
         outcome = await right(store, token, operations[:1])
+        await trio.sleep(0.2)  # time for the next holder, even in a short run
         return outcome if outcome[0].errors else await right(store, token, operations[1:])
 
     return broken
