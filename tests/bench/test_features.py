@@ -19,7 +19,9 @@ def test_each_feature_is_measured_through_the_interfaces_that_have_it() -> None:
     cells = {row[0]: dict(zip(head[4:], row[4:], strict=True)) for row in rows}
     assert {name: {each for each in row if row[each]} for name, row in cells.items()} == {
         **dict.fromkeys(["get", "put", "scan", "keys", "delete_prefix", "lock", "watch"], ALL),
-        **dict.fromkeys(["get_many", "get_many_prefix", "mirror", "transact", "claim"], PYTHON),
+        **dict.fromkeys(["get_many_prefix", "mirror", "claim"], PYTHON),
+        "get_many": PYTHON | {"gateway"},
+        "transact": ALL,
         **{name: {"command"} for name in ["export", "import", "backup"]},
         **dict.fromkeys(["watch_prefix", "watch_every"], PYTHON | {"command"}),
         "watch_prefix_every": PYTHON,
