@@ -116,7 +116,7 @@ _MEMBERS: Final = ItemField(
 )
 _PROBLEM: Final = ItemField(lambda item: text(item, MAX_REASON_LENGTH), printable)
 
-RECORD: Final = nested(Record(Founding, ID, _MEMBERS, VERSION, binary(32), COUNT))
+FOUNDING: Final = nested(Record(Founding, ID, _MEMBERS, VERSION, binary(32), COUNT))
 
 _STANDING: Final = nested(
     Record(
@@ -124,7 +124,7 @@ _STANDING: Final = nested(
         ID,
         _ADDRESS,
         many(_ADDRESS, MAX_ACCEPTORS),
-        optional(RECORD),
+        optional(FOUNDING),
         COUNT,
         BOOL,
         _PROBLEM,
@@ -132,7 +132,7 @@ _STANDING: Final = nested(
 )
 _REQUESTS: Final = (  # the index is the kind
     Record(Inquire),
-    Record(Offer, RECORD),
+    Record(Offer, FOUNDING),
     Record(Upload, ID, COUNT, binary(MAX_UPLOAD_BYTES)),
     Record(Launch, ID),
 )

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from paxoskv._base.strictcbor import encode_one
-from paxoskv.intents import PAUSE, is_intent
+from paxoskv.intents import PAUSE_KEY, is_intent
 from paxoskv.paxos.messages import (
     Scan,
 )
@@ -30,7 +30,7 @@ async def test_r14_a_feed_has_the_version_before_an_intent():
         await scene.cut_off(far, COMMITTED, move(far))
         assert is_intent(member.host.latest_value("a"))
         changes = follow(Follow("", start.incarnation, start.offset))
-        assert {key: ver for key, ver, _ in changes.items if not key.endswith(PAUSE)} == {
+        assert {key: ver for key, ver, _ in changes.items if not key.endswith(PAUSE_KEY)} == {
             "a": before.ver,
             "b": before.ver - 1,
         }

@@ -10,7 +10,7 @@ import trio
 
 from paxoskv import Delete, LockTimeout, Put
 from paxoskv._base.rights import Rights
-from paxoskv.intents import PAUSE, RECORD
+from paxoskv.intents import PAUSE_KEY, RECORD, is_record_key
 from tests.client.admin.purges import stored
 from tests.client.together import together
 from tests.support.network import ROUND_TRIP
@@ -176,8 +176,8 @@ async def test_a_follower_hears_of_a_transaction_as_soon_as_of_a_put(follow):
 
 
 def records(scene):
-    keys = {key for member in scene.members for key in stored(member) if key.endswith(RECORD)}
-    return keys - {PAUSE}
+    keys = {key for member in scene.members for key in stored(member) if is_record_key(key)}
+    return keys - {PAUSE_KEY}
 
 
 async def order(kv, number):

@@ -22,7 +22,7 @@ A purge may remove a key that has come and gone between two passes, and has link
 So the call also begins again if its keys are purged while transactions run there.
 
 Cached versions serve as the marks, unless they are too old. One pass is also enough if it is a
-:class:`.Page` of one moment, or if there has been no transaction (:data:`.FIRST_PAUSE`).
+:class:`.Page` of one moment, or if there has been no transaction (:data:`.FIRST_PAUSE_TTL`).
 """
 
 from __future__ import annotations
@@ -36,8 +36,15 @@ import trio
 from paxoskv import leases
 from paxoskv._base.tasks import both, map_concurrently
 from paxoskv.client.client import Client
-from paxoskv.intents import FIRST_PAUSE, PAUSE, STAGED_SERIALS, intent_of, is_intent, written_at
-from paxoskv.leases import INTENT
+from paxoskv.intents import (
+    FIRST_PAUSE_TTL,
+    PAUSE_KEY,
+    STAGED_SERIALS,
+    intent_of,
+    is_intent,
+    keys_with_intents,
+    written_at,
+)
 from paxoskv.limits import MAX_COLUMN_KEYS, MAX_KEY_BYTES
 from paxoskv.paxos.messages import NO_TOP, Compacted, Proposal
 from paxoskv.paxos.operation import (
@@ -67,14 +74,14 @@ _TOO_BUSY: Final = "keys that are purged or compacted before it can check them f
 
 async def has_transactions(client: Client) -> bool:
     """Return whether any transaction may have written a key so far."""
-    if client.newest_known(PAUSE):
+    if client.newest_known(PAUSE_KEY):
         return True
-    return bool(await client.look_up("get", PAUSE, await client.begin(), waits=False))
+    return bool(await client.look_up("get", PAUSE_KEY, await client.begin(), waits=False))
 
 
 async def before_transactions(client: Client, read: Callable[[], Awaitable[_T]]) -> tuple[_T, bool]:
     """Return the result of a read, and whether it has ended before any transaction committed."""
-    valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE
+    valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE_TTL
     found, has_any = await both(read, partial(has_transactions, client))
     return found, not (has_any or await _has_had_first(client, valid_until))
 
@@ -92,7 +99,7 @@ async def read_many(client: Client, keys: list[str], scan: Scanning | None = Non
     read = partial(read_pass, client, keys, scan)
     if scan is None and len(keys) < 2:
         return await _past_intents(client, await read())
-    if client.newest_known(PAUSE):
+    if client.newest_known(PAUSE_KEY):
         marks = Pass(zip(keys, map(client.newest_known, keys), strict=True))
         base = await read()
         is_marked = scan is None and sum(_cost(marks[k], base[k]) for k in keys) <= _MAX_GAP
@@ -136,22 +143,21 @@ async def _read_with_pause(
     """Make a pass, and ask in its last batch whether there is a transaction that it may show."""
     cut = max(len(keys) - 1, 0) // MAX_COLUMN_KEYS * MAX_COLUMN_KEYS
     head, keys = [await read_pass(client, keys[:cut])] if cut else [], keys[cut:]
-    valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE
-    rights, all_keys = client.cluster.rights, [*keys, PAUSE]
+    valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE_TTL
+    rights, all_keys = client.cluster.rights, [*keys, PAUSE_KEY]
     # Only a client that may read all keys gets the pause in the same page as its own.
     fits_page = len(keys) < MAX_COLUMN_KEYS and (rights is None or rights.may_read(""))
     is_shared = scan is None and (fits_page or not is_worth_a_page(client, all_keys))
-    if is_shared and PAUSE not in keys:
+    if is_shared and PAUSE_KEY not in keys:
         last = await read_keys(client, all_keys)
-        has_any = last.pop(PAUSE) is not None
+        has_any = last.pop(PAUSE_KEY) is not None
     else:
         read = partial(read_pass, client, keys, scan)
         last, has_any = await both(read, partial(has_transactions, client))
     found = joined([*head, last])
     if found.is_of_one_moment:
         return found, False
-    values = (each[VALUE] for each in found.values() if each)
-    if has_any or any(value[0] == INTENT for value in values if value):
+    if has_any or keys_with_intents(found):
         return found, True
     return found, await _has_had_first(client, valid_until)
 

@@ -32,7 +32,7 @@ from .every import EveryVersion, NeverReachedError
 from .following import AllKeysWatch
 from .many import read_pass
 
-_MAX_WITNESSES: Final = 32  # keys that are asked whether they begin at a range version
+_MAX_SAMPLE: Final = 32  # keys that are asked whether they begin at a range version
 _MAX_PURGES: Final = 1024  # range versions; one that is no longer known may cause a needless error
 _FIRST_LOSSY: Final = 2  # a lower range version has forgotten no key that ever had a value
 
@@ -159,8 +159,8 @@ class EveryOfPrefix(EveryVersion):
 
         if ver not in self._is_handled:
             above = (key for key, at in self._at.items() if at > ver)
-            witnesses = nsmallest(_MAX_WITNESSES, above, key=self._at.__getitem__)
-            is_handled = ver < _FIRST_LOSSY or any(await map_concurrently(begins_there, witnesses))
+            sample = nsmallest(_MAX_SAMPLE, above, key=self._at.__getitem__)
+            is_handled = ver < _FIRST_LOSSY or any(await map_concurrently(begins_there, sample))
             self._on_purge(ver, is_handled=is_handled)
         self._following.purged.remove(ver)
 

@@ -19,7 +19,7 @@ from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import NOTHING, Client, Computed
 from paxoskv.entry import Entry
 from paxoskv.errors import NoSpace, Unavailable
-from paxoskv.intents import RECORD
+from paxoskv.intents import RECORD, is_record_key
 from paxoskv.leases import bare, lease_of, leased
 from paxoskv.limits import MIB
 from paxoskv.member.backup.table import Table
@@ -165,7 +165,7 @@ def _why_not_data(key: str, value: bytes) -> str | None:
     """
     if gateway_keys.is_reserved(key):
         return "it belongs to the gateway"
-    if key.endswith(RECORD):
+    if is_record_key(key):
         return f"the keys that end with {RECORD} belong to transactions"
     if lease_of(value) is not None:
         new = to_entry(key, 0, value)

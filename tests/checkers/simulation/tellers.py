@@ -15,7 +15,7 @@ from bench.harness.simulated import replaced
 from paxoskv import KV, Delete
 from paxoskv._base.rights import Rights
 from paxoskv.client.features import atomic_reads, many
-from paxoskv.intents import PAUSE, RECORD_SLOTS, intent_of, is_intent
+from paxoskv.intents import PAUSE_KEY, RECORD_SLOTS, intent_of, is_intent
 from paxoskv.locks import to_queue
 from paxoskv.transactions import _transaction
 from paxoskv.values import to_entry
@@ -199,7 +199,7 @@ class Tellers(Holders):
     def _open_intents(self) -> list[str]:
         """Return the keys that hold an intent, except for the pause: backups go on."""
         latest = self._latest().items()
-        return [key for key, (_, value) in latest if key != PAUSE and is_intent(value)]
+        return [key for key, (_, value) in latest if key != PAUSE_KEY and is_intent(value)]
 
     def check(self, observer: Observer) -> list[str]:
         """Return what is wrong, once all that the tellers left behind must have expired."""

@@ -12,7 +12,7 @@ import trio
 
 from paxoskv import Put
 from paxoskv.client.client import Client as ClusterClient
-from paxoskv.intents import RECORD, is_intent
+from paxoskv.intents import RECORD, is_intent, is_record_key
 from paxoskv.paxos.operation import VALUE
 from paxoskv.tools.gateway.limits import MAX_BUFFERED_BYTES, MAX_VALUE_BYTES
 from tests.support.queues import OTHER
@@ -59,7 +59,7 @@ def before_write(patch: pytest.MonkeyPatch, is_wanted: Any, action: Any) -> None
 
 
 def is_staged(key: str, own: Any) -> bool:
-    return is_intent(own[VALUE]) and not key.endswith(RECORD)
+    return is_intent(own[VALUE]) and not is_record_key(key)
 
 
 async def abort_attempt(site: Site, key: str) -> None:
@@ -299,7 +299,7 @@ async def test_its_own_aborted_attempt_fails_no_condition(monkeypatch: pytest.Mo
 @pytest.mark.parametrize("keys", ["a", "ab"])
 async def test_an_unknown_outcome_is_settled(keys: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def is_decision(key: str, own: Any) -> bool:
-        return key.endswith(RECORD) if len(keys) > 1 else not is_staged(key, own)
+        return is_record_key(key) if len(keys) > 1 else not is_staged(key, own)
 
     async with open_site() as site:
         await site.kv.transact([], lambda _: {"first": Put(1), "transaction": Put(1)})
@@ -325,7 +325,7 @@ async def test_a_transaction_that_has_certainly_failed_is_repeated(
         await site.kv.transact([], lambda _: {"first": Put(1), "transaction": Put(1)})
         (_, http), answers = await site.start(impatient := site.kv.with_timeout(0.2)), []
         impatient.settle = late_settle
-        before_write(monkeypatch, lambda key, _: key.endswith(RECORD), partial(trio.sleep, 4))
+        before_write(monkeypatch, lambda key, _: is_record_key(key), partial(trio.sleep, 4))
         assert (await txn(http, op("set", "a", b"1"), op("set", "b", b"2"))).status == 200
         assert answers == [False]
         assert (await site.kv.get("b")).val == b"2"

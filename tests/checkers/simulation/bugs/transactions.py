@@ -8,7 +8,7 @@ from paxoskv import KV, kv
 from paxoskv.client import _steps
 from paxoskv.client.client import Client
 from paxoskv.client.features import atomic_reads, following, iterators
-from paxoskv.intents import RECORD, Intent, is_intent, outside_transaction
+from paxoskv.intents import Intent, is_intent, is_record_key, outside_transaction
 from paxoskv.locks.claims import claim, selection
 from paxoskv.member.acceptor import watches
 from paxoskv.member.acceptor._expiring import Expiring
@@ -80,7 +80,7 @@ def r14_an_error_shows_an_intents_version_at_once(right):
 )
 def r14_a_read_returns_an_intents_version_at_once(right):
     async def broken(shared, name, key, latest, deadline):
-        if shared.newer is None or name == "transact":
+        if shared.shows_intents or name == "transact":
             return await right(shared, name, key, latest, deadline)
         return *latest[:VALUE], outside_transaction(latest[VALUE])
 
@@ -132,7 +132,7 @@ def r14_any_record_in_the_slot_counts(right):
 @bug(_Transaction, "_unused_record", ONE_SLOT, SPLIT)
 def r14_a_slot_is_taken_above_an_open_record(right):
     async def broken(self, new, found):
-        slots = {key: each for key, each in found.items() if each and key.endswith(RECORD)}
+        slots = {key: each for key, each in found.items() if each and is_record_key(key)}
         return await right(self, new, found | {key: (*slots[key][:VALUE], None) for key in slots})
 
     return broken
@@ -158,7 +158,7 @@ LATE = BANK.but(setup=[replacement(stalls, "LATE_DECISIONS", 0.5), _only(transfe
 def r14_settle_takes_an_abort_for_a_commit(right):
     async def broken(self, key, ver, proposal, **options):
         decision = await right(self, key, ver, proposal, **options)
-        return proposal if options.get("by_user") and key.endswith(RECORD) else decision
+        return proposal if options.get("by_user") and is_record_key(key) else decision
 
     return broken
 
@@ -166,7 +166,7 @@ def r14_settle_takes_an_abort_for_a_commit(right):
 @bug(Client, "settle", LATE, f"^{UNWANTED}")
 def r14_settle_only_looks_at_the_record(right):
     async def broken(self, key, ver, proposal, **options):
-        if options.get("by_user") and key.endswith(RECORD):
+        if options.get("by_user") and is_record_key(key):
             return await self.read(key, ver)
         return await right(self, key, ver, proposal, **options)
 
