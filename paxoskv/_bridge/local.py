@@ -26,18 +26,18 @@ class ClusterProxy(UnpicklableCluster, Proxy["LocalCluster"]):
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses of all acceptors, running or not, as ``open_kv`` takes them."""
+        """The addresses of all members, running or not, as ``open_kv`` takes them."""
         return self._inner.addresses
 
     @staticmethod
     async def _start(cluster: LocalCluster, index: int) -> None:
-        """Restart a stopped acceptor at the same address.
+        """Restart a stopped member at the same address.
 
         Args:
-            index: the position of the acceptor in ``addresses``.
+            index: the position of the member in ``addresses``.
 
         Raises:
-            TypeError, ValueError: there is no such acceptor.
+            TypeError, ValueError: there is no such member.
             RuntimeError: it is already running.
             OSError: another process has taken the port in the meantime.
         """
@@ -45,22 +45,22 @@ class ClusterProxy(UnpicklableCluster, Proxy["LocalCluster"]):
 
     @staticmethod
     async def _stop(cluster: LocalCluster, index: int) -> None:
-        """Stop an acceptor: its connections break, and new ones are refused.
+        """Stop a member: its connections break, and new ones are refused.
 
         Its state is preserved for :meth:`start`.
 
         Args:
-            index: the position of the acceptor in ``addresses``.
+            index: the position of the member in ``addresses``.
 
         Raises:
-            TypeError, ValueError: there is no such acceptor.
+            TypeError, ValueError: there is no such member.
             RuntimeError: it is not running.
         """
         await cluster._stop_and_wait(index)
 
 
 def open_local_cluster(n: int) -> AbstractAsyncContextManager[LocalCluster]:
-    """Run a cluster of ``n`` acceptors in this process, for the duration of a block.
+    """Run a cluster of ``n`` members in this process, for the duration of a block.
 
     An invalid argument raises immediately, before the block is entered.
 

@@ -22,13 +22,13 @@ from paxoskv.member.storage.keys import Memory
 
 
 class LocalCluster(UnpicklableCluster):
-    """Acceptors in this process, which listen on loopback TCP and keep their state in memory.
+    """Members in this process, which listen on loopback TCP and keep their state in memory.
 
     Unlike those of ``paxoskv serve``, they do not catch up on writes that they missed. They connect
     to each other, so ``n`` of them use about ``2 * n * n`` file descriptors.
 
     Attributes:
-        addresses: the addresses of all acceptors, running or not, in the form for ``open_kv``.
+        addresses: the addresses of all members, running or not, in the form for ``open_kv``.
     """
 
     def __init__(self, identities: list[Identity], nursery: trio.Nursery) -> None:
@@ -40,15 +40,15 @@ class LocalCluster(UnpicklableCluster):
         self._nursery = nursery
 
     def stop(self, index: int) -> None:
-        """Stop an acceptor: its connections break, and new ones are refused.
+        """Stop a member: its connections break, and new ones are refused.
 
         Its state is preserved for :meth:`start`.
 
         Args:
-            index: the position of the acceptor in ``addresses``.
+            index: the position of the member in ``addresses``.
 
         Raises:
-            TypeError, ValueError: there is no such acceptor.
+            TypeError, ValueError: there is no such member.
             RuntimeError: it is not running.
         """
         self._check(index)
@@ -57,7 +57,7 @@ class LocalCluster(UnpicklableCluster):
         self._running.pop(index).cancel()
 
     async def _stop_and_wait(self, index: int) -> None:
-        """Stop an acceptor for a caller in another thread, and wait until it has ended.
+        """Stop a member for a caller in another thread, and wait until it has ended.
 
         A task that is ready to run takes one more step after it is cancelled. In that step, it
         could answer a request that the caller sends after ``stop`` has returned.
@@ -66,13 +66,13 @@ class LocalCluster(UnpicklableCluster):
         await self._stopped[index].wait()
 
     async def start(self, index: int) -> None:
-        """Restart a stopped acceptor at the same address.
+        """Restart a stopped member at the same address.
 
         Args:
-            index: the position of the acceptor in ``addresses``.
+            index: the position of the member in ``addresses``.
 
         Raises:
-            TypeError, ValueError: there is no such acceptor.
+            TypeError, ValueError: there is no such member.
             RuntimeError: it is already running.
             OSError: another process has taken the port in the meantime.
         """
@@ -95,7 +95,7 @@ class LocalCluster(UnpicklableCluster):
         listeners: list[trio.SocketListener],
         task_status: trio.TaskStatus[trio.CancelScope],
     ) -> None:
-        """Run an acceptor until it is stopped."""
+        """Run a member until it is stopped."""
         stopped = self._stopped[index] = trio.Event()
         try:
             with trio.CancelScope() as scope, closed_at_the_end(listeners):
@@ -109,7 +109,7 @@ class LocalCluster(UnpicklableCluster):
 
 
 def open_local_cluster(n: int = 3) -> AbstractAsyncContextManager[LocalCluster]:
-    """Run a cluster of ``n`` acceptors in this process, for the duration of a block.
+    """Run a cluster of ``n`` members in this process, for the duration of a block.
 
     An invalid argument raises immediately, before the block is entered.
 
