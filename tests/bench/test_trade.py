@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import combinations, pairwise
+from pathlib import Path
 from random import Random
 from xml.etree import ElementTree as ET
 
@@ -12,7 +13,7 @@ import pytest
 from bench.duel.plot import plot
 from bench.duel.proposer import Job, Tally
 from bench.duel.results import Plan, summarize
-from bench.duel.svg import FONT_SIZE, text_width
+from bench.duel.svg import FONT_SIZE, GRID, text_width
 from bench.duel.table import MEANINGS
 
 from .duels import SVG
@@ -74,3 +75,50 @@ def test_no_label_lies_on_the_axis_or_on_another(seed: int) -> None:
     assert max(y for *_, y in boxes) < float(axis.get("y")) - FONT_SIZE / 2
     for (left, right, y), (start, end, other) in combinations(boxes, 2):
         assert right <= start or end <= left or abs(y - other) > FONT_SIZE
+
+
+def crossed_labels(svg: str) -> set[str]:
+    """Return the labels through which a line runs. A later rectangle may hide the grid."""
+    elements, crossed = [*ET.fromstring(svg)], set()
+    texts = [each for each in elements if each.tag == f"{SVG}text" and each.text in MEANINGS]
+    boxes = {
+        each.text: (float(each.get("x")), float(each.get("y")) - 10, text_width(each.text), 13)
+        for each in texts
+    }
+
+    def holds(box: tuple[float, ...], x: float, y: float) -> bool:
+        left, top, width, height = box
+        return left < x < left + width - 2 and top < y < top + height
+
+    for index, line in enumerate(elements):
+        covers = [
+            tuple(float(each.get(name)) for name in ("x", "y", "width", "height"))
+            for each in elements[index:]
+            if each.tag == f"{SVG}rect" and each.get("x") and line.get("stroke") == GRID
+        ]
+        corners = line.get("points").split() if line.tag == f"{SVG}polyline" else []
+        for (x1, y1), (x2, y2) in pairwise([*map(float, each.split(","))] for each in corners):
+            for step in range(101):
+                x, y = x1 + (x2 - x1) * step / 100, y1 + (y2 - y1) * step / 100
+                if not any(holds(each, x, y) for each in covers):
+                    crossed |= {name for name, box in boxes.items() if holds(box, x, y)}
+    return crossed
+
+
+@pytest.mark.parametrize("wait", [110, 300, 800])
+@pytest.mark.parametrize("ratio", [1.3, 1.4, 1.6])
+def test_no_line_crosses_a_label(wait: float, ratio: float) -> None:
+    """The bar of a neighbour, or the grid, runs through the usual place of the label ``set``."""
+    runs = tuple(replace(ONE, decisions_per_second=rate) for rate in (300.0, 470.0, 560.0))
+    results = [
+        replace(runs[1], strategy="queued", longest_wait_ms=wait * ratio, runs=runs),
+        replace(ONE, decisions_per_second=400.0, longest_wait_ms=wait),
+        replace(ONE, strategy="etcd", decisions_per_second=200.0, longest_wait_ms=9e3, starved=1),
+    ]
+    assert crossed_labels(plot(results)) == set()
+
+
+def test_no_line_crosses_a_label_of_the_published_picture() -> None:
+    svg = (Path(__file__).parents[2] / "docs/pictures/rounds.svg").read_text(encoding="utf-8")
+    assert labels(svg)
+    assert crossed_labels(svg) == set()
