@@ -50,7 +50,7 @@ async def hears_of_win(call):
 
 
 def limit(monkeypatch, sets):
-    monkeypatch.setattr("paxoskv.client._unreported.MAX_UNREPORTED_SETS", sets)
+    monkeypatch.setattr("paxoskv.paxos.outcomes.MAX_UNREPORTED_SETS", sets)
 
 
 @each_write

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from paxoskv.paxos import outcomes
 from paxoskv.paxos.appender import Appender
-from paxoskv.paxos.inquirer import Inquirer
 from paxoskv.paxos.messages import NOBODY, AcceptorId, Compacted, Instance, Promise, Proposal, Reply
-from paxoskv.paxos.operation import Done, Indeterminate, Latest, next_version, to_known, to_latest
-from paxoskv.paxos.proposer import Decision, Proposer
-from paxoskv.paxos.requests import ACCEPT, ACCEPT_AFTER, ACCEPT_VALUE, BALLOT, FIND, Array
+from paxoskv.paxos.operation import Indeterminate, Latest, to_known, to_latest
+from paxoskv.paxos.outcomes import Inquiry, Unreported, Verdict
+from paxoskv.paxos.proposer import Decision
+from paxoskv.paxos.requests import ACCEPT, ACCEPT_AFTER, ACCEPT_VALUE, BALLOT, FIND, READ, Array
 from paxoskv.paxos.round import BatchedCall
 
 from .calls import (
@@ -28,10 +29,24 @@ from .calls import (
 )
 from .frames import KEY
 from .rules import Chosen, Violation, known_before
-from .telling import Ended, Failure, Teller, outcome_of_set
 
 DISTRUSTFUL: Final = 5, 7
 """With so many acceptors, a minority at ballot 0 can get an append chosen below a later version."""
+
+
+class Ended(NamedTuple):
+    """All that matters of the appender of a set, once it has ended."""
+
+    found: Latest | Indeterminate
+    decision: Decision
+    is_open: bool
+
+
+class Failure(NamedTuple):
+    """An ``Unavailable`` that says that a write may have taken effect."""
+
+    write: Latest
+    is_repeat: bool = False
 
 
 def may_win_below(accept: Array, acceptors: int) -> bool:
@@ -50,7 +65,7 @@ class SettingClient(Client):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.finds_votes = False
-        self._teller = Teller()
+        self._unreported = Unreported(bytes)
         # What its program remembers.
         self._last_set: tuple[int, bytes] | None = None  # the version and the tag
         self._failure: Failure | None = None
@@ -96,8 +111,8 @@ class SettingClient(Client):
             return self._wait_for(user, self._look_up())
         request = ACCEPT, KEY, ver, 0, None, own.id.serial, own.value, True
         call = BatchedCall(request, to_known(ver, own))
-        user.is_repeat = self._teller.is_repeat(user.write)
-        if user.is_repeat or ver < next_version(self.known):
+        user.is_repeat = self._unreported.is_repeat(KEY, call.known)
+        if outcomes.begins_with_phase_1(ver, self.known, is_repeat=user.is_repeat):
             self._operate(call, Appender(Instance(KEY, ver), own, self.quorums, self._ballots))
             call.may_accept_early = self._plan.accepts_early
         return self._wait_for(user, call)
@@ -139,41 +154,49 @@ class SettingClient(Client):
         if isinstance(user.wish, SettleLast):
             is_look_up = call.first[:1] == (FIND,)
             return self._looked_up(user, found) if is_look_up else self._settled(user, found)
-        inquired = Done(found) if user.ended else None
+        has_inquired = user.ended is not None
         if user.ended is None:
             appender = call.operation  # it has none if all replies were implicit
             is_open = appender is not None and appender.maybe is not None
             user.ended = Ended(found, appender and appender.decision, is_open)
-        outcome = outcome_of_set(user.write, user.ended, inquired, is_repeat=user.is_repeat)
-        if isinstance(outcome, Proposal | Compacted):
+        own, doubt = to_known(*user.write), user.is_repeat or user.ended.is_open
+        outcome = outcomes.outcome_of_set(KEY, own, *user.ended[:2], is_in_doubt=doubt)
+        if not isinstance(outcome, Inquiry):
             return self._decided(user, outcome)
-        inquiry = BatchedCall(outcome.first)
+        if has_inquired:
+            return self._decided(user, found or outcome.if_undecided)
+        inquiry = BatchedCall((READ, KEY, user.write.ver))
         if outcome.begin is not None:
             self._operate(inquiry, outcome.begin(self.quorums, self._ballots))
         return self._wait_for(user, inquiry)
 
     def _decided(self, user: Writer, decision: Proposal | Compacted) -> None:
         """End a set."""
-        if isinstance(decision, Compacted) and decision.winner is None and user.ended.is_open:
+        if outcomes.is_unknown(decision, may_have_written=user.ended.is_open):
             return self._fail(user, is_open=True)
-        is_heard = not isinstance(user.wish, Unheard)
-        user.has_won = self._teller.has_won(user.write, decision, is_heard=is_heard)
+        told = decision if isinstance(decision, Compacted) else to_known(user.write.ver, decision)
+        verdict, won = self._unreported.judge_set(KEY, to_known(*user.write), told)
+        user.has_won = None if verdict is Verdict.IN_DOUBT else verdict is Verdict.WON
+        if user.has_won and isinstance(user.wish, Unheard):  # its caller is cancelled just then
+            self._unreported.give_back(KEY, won)
         return self._tell(user, decision)
 
     def _looked_up(self, user: Writer, latest: Latest | None) -> None:
-        """Let a settle go on, as ``Client.settle`` does."""
+        """Let a settle go on."""
         ver, own = user.write
         if latest is not None and latest.ver == ver:
             return self._settled(user, latest.proposal)
-        kind = Inquirer if latest is not None and latest.ver > ver else Proposer
-        if user.is_repeat and kind is Proposer:
-            self._teller.before_settling(user.write)
+        begin = self._unreported.begin_settling(
+            Instance(KEY, ver), own, latest and to_known(*latest), is_repeat=user.is_repeat
+        )
         call = BatchedCall(())
-        self._operate(call, kind(Instance(KEY, ver), own, self.quorums, self._ballots))
+        self._operate(call, begin(self.quorums, self._ballots))
         return self._wait_for(user, call)
 
     def _settled(self, user: Writer, decision: Decision) -> None:
-        user.has_won = self._teller.settle(Failure(user.write, user.is_repeat), decision)
+        own = to_known(*user.write)
+        verdict, _ = self._unreported.judge_settle(KEY, own, decision, is_repeat=user.is_repeat)
+        user.has_won = {Verdict.WON: True, Verdict.LOST: False}.get(verdict)
         self._failure = None
         self._tell(user, decision)
 
@@ -204,14 +227,17 @@ class SettingClient(Client):
         return self._fail(user, is_open=_is_open(user))
 
     def _fail(self, user: Writer, *, is_open: bool) -> None:
-        failure = self._teller.fail(user.write, is_open=is_open)
+        own = to_known(*user.write)
+        is_repeat = self._unreported.on_timeout(KEY, own, may_have_written=is_open)
+        failure = Failure(user.write, is_repeat) if is_open or is_repeat else None
         self._failure = failure or self._failure
         self._end(user, Indeterminate(None) if failure else Denied())
 
     def cancel(self, user: User) -> None:
         """Let a call leave at once, because its task was cancelled."""
         if isinstance(user, Writer) and not isinstance(user.wish, SettleLast):
-            self._teller.cancel(user.write, is_open=_is_open(user))
+            own = to_known(*user.write)
+            self._unreported.on_interrupt(KEY, own, may_have_written=_is_open(user))
         super().cancel(user)
 
     def _end(self, user: User, result: Result) -> None:

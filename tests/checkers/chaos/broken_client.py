@@ -9,7 +9,7 @@ import sys
 from typing import Any
 
 from paxoskv import KV
-from paxoskv.client._unreported import Unreported
+from paxoskv.paxos.outcomes import Unreported
 from tests.support.breaks import Break, applied, replacement
 
 from . import client

@@ -5,14 +5,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from paxoskv.client import _steps
-from paxoskv.client._unreported import Unreported
-from paxoskv.errors import Unavailable
-from paxoskv.kv import KV
+from paxoskv.paxos import outcomes
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.inquirer import Inquirer
 from paxoskv.paxos.messages import NOBODY, Ballot, Compacted
 from paxoskv.paxos.operation import VERSION, Indeterminate, Known
+from paxoskv.paxos.outcomes import Unreported
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.prospects import Prospects
 from paxoskv.paxos.quorums import Quorums
@@ -36,12 +34,12 @@ def _r11_a_settle_ignores_its_look_up(right: Any) -> Any:
     return lambda self, user, latest: right(self, user, None)
 
 
-@_replaces(_steps, "outcome_of_set")
+@_replaces(outcomes, "outcome_of_set")
 def _r11_a_set_in_doubt_makes_no_inquiry(right: Any) -> Any:
-    async def broken(shared: Any, call: Any, found: Any, *, is_repeat: bool) -> Any:
+    def broken(key: str, own: Known, found: Any, decision: Any, *, is_in_doubt: bool) -> Any:
         if isinstance(found, Indeterminate):
             return Compacted(*found.latest, found.latest.ver, NOBODY)
-        return await right(shared, call, found, is_repeat=is_repeat)
+        return right(key, own, found, decision, is_in_doubt=is_in_doubt)
 
     return broken
 
@@ -69,22 +67,14 @@ def _r11_a_repeat_inherits_the_win_of_a_rival(right: Any) -> Any:
     return broken
 
 
-@_replaces(Unreported, "on_failure")
-def _r11_a_cancelled_set_is_forgotten(right: Any) -> Any:
-    def broken(self: Unreported, key: str, own: Known, call: Any, error: BaseException) -> None:
-        if isinstance(error, Unavailable):
-            right(self, key, own, call, error)
-
-    return broken
+@_replaces(Unreported, "on_interrupt")
+def _r11_a_cancelled_set_is_forgotten(_: Any) -> Any:
+    return lambda self, key, own, *, may_have_written: None
 
 
-@_replaces(Unreported, "on_failure")
+@_replaces(Unreported, "on_timeout")
 def _r11_the_error_of_a_repeat_overlooks_the_first_attempt(right: Any) -> Any:
-    def broken(self: Unreported, key: str, own: Known, call: Any, error: BaseException) -> None:
-        if not isinstance(error, Unavailable) or error.maybe is not None:
-            right(self, key, own, call, error)
-
-    return broken
+    return lambda self, key, own, **known: right(self, key, own, **known) and False
 
 
 @_replaces(Unreported, "give_back")
@@ -92,9 +82,9 @@ def _r11_a_win_that_nobody_has_heard_is_forgotten(_: Any) -> Any:
     return lambda self, key, won: None
 
 
-@_replaces(KV, "_winner_of_dropped")
-def _r11_a_forgotten_winner_counts_as_a_rival(_: Any) -> Any:
-    return lambda self, name, key, own, dropped: dropped.winner or NOBODY
+@_replaces(Unreported, "_judge")
+def _r11_a_forgotten_winner_counts_as_a_rival(right: Any) -> Any:
+    return lambda self, key, own, winner: right(self, key, own, winner or NOBODY)
 
 
 @_replaces(Appender, "_look_up")

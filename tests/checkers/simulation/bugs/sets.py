@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import trio
-
-from paxoskv import KV, Compacted
+from paxoskv import KV
 from paxoskv.client import client
-from paxoskv.client._unreported import Unreported
 from paxoskv.paxos.inquirer import Inquirer
+from paxoskv.paxos.outcomes import Unreported, Verdict
 from paxoskv.paxos.proposer import Proposer
-from paxoskv.values import to_entry
 from tests.checkers.chaos.broken_client import BUGS, TWO_WINNERS, WINNER_LOSES
 from tests.checkers.simulation import clients, interruptions
 from tests.checkers.simulation.checks import BELOW
@@ -56,13 +53,9 @@ for _name, (_patch, _violation) in BUGS.items():
     add(f"r11 {_name} in a counter", _patch, COUNTS, UNTRUE)
 
 
-@bug(Unreported, "on_failure", SETS, WINNER_LOSES)
-def r11_a_cancelled_set_is_not_remembered(right):
-    def broken(self, key, own, call, error):
-        if not isinstance(error, trio.Cancelled):
-            right(self, key, own, call, error)
-
-    return broken
+@bug(Unreported, "on_interrupt", SETS, WINNER_LOSES)
+def r11_a_cancelled_set_is_not_remembered(_):
+    return lambda self, key, own, *, may_have_written: None
 
 
 @bug(Unreported, "has", SETS, f"({TWO_WINNERS}|{WINNER_LOSES}).* settle")
@@ -70,12 +63,10 @@ def r11_a_settle_ignores_the_repeats(_):
     return lambda *_: False
 
 
-@bug(KV, "_winner_of_dropped", COUNTS.but(table=EMPTY), f"{WINNER_LOSES}|{UNTRUE}")
+@bug(Unreported, "_judge", COUNTS.but(table=EMPTY), f"{WINNER_LOSES}|{UNTRUE}")
 def r11_a_forgotten_winner_counts_as_a_loss(right):
-    def broken(self, name, key, own, dropped):
-        if dropped.winner is None:
-            raise Compacted(to_entry(key, dropped.latest, dropped.proposal.value))
-        return right(self, name, key, own, dropped)
+    def broken(self, key, own, winner):
+        return Verdict.UNNAMED if winner is None else right(self, key, own, winner)
 
     return broken
 
