@@ -13,6 +13,8 @@ from pathlib import Path
 import trio
 
 from paxoskv.member.server._connection import Connection
+from paxoskv.member.server._pool import Pool
+from paxoskv.net.stream import Stream
 
 LAG = 0.05
 """In seconds."""
@@ -34,17 +36,25 @@ def _is_simulated() -> bool:
 
 def delay_member(replace: Callable[[object, str, object], None], number: int) -> None:
     """Delay that member, counted from 1, in this process. Clusters of one or two need everyone."""
-    handle = Connection._handle_data
+    handle, park = Connection._handle_data, Pool.park
 
-    async def handle_late(self: Connection, data: bytes, nursery: trio.Nursery) -> bool:
-        identity = self._host.identity
+    def is_late(connection: Connection) -> bool:
+        identity = connection._host.identity
         ids = [member.id for member in identity.members]
         is_mine = len(ids) >= 3 and ids[(number - 1) % len(ids)] == identity.acceptor
-        if data and is_mine and not _is_simulated():
+        return is_mine and not _is_simulated()
+
+    async def handle_late(self: Connection, data: bytes) -> bool:
+        if data and is_late(self):
             await trio.sleep(LAG)
-        return await handle(self, data, nursery)
+        return await handle(self, data)
+
+    async def park_unless_late(self: Pool, connection: Connection, stream: Stream) -> bool:
+        """The pool cannot wait for one connection, so a late member does without it."""
+        return not is_late(connection) and await park(self, connection, stream)
 
     replace(Connection, "_handle_data", handle_late)
+    replace(Pool, "park", park_unless_late)
 
 
 def delay_member_process(patch, number: int, folder: Path) -> None:
