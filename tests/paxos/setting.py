@@ -49,6 +49,11 @@ class Failure(NamedTuple):
     is_repeat: bool = False
 
 
+def _as_it_is(value: bytes) -> bytes:
+    """Values here are plain tags, each of which has only one encoding."""
+    return value
+
+
 def may_win_below(accept: Array, acceptors: int) -> bool:
     """Return whether the votes of those who have missed a later version may oblige everybody."""
     return accept[BALLOT] == 0 and (bool(accept[ACCEPT_AFTER:]) or acceptors in DISTRUSTFUL)
@@ -65,7 +70,7 @@ class SettingClient(Client):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.finds_votes = False
-        self._unreported = Unreported(bytes)
+        self._unreported = Unreported(_as_it_is)
         # What its program remembers.
         self._last_set: tuple[int, bytes] | None = None  # the version and the tag
         self._failure: Failure | None = None
