@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 from .interrupts import PATIENCE
 
-EAGER = {"INTERVAL": 0.02, "MIN_READ_RATE": 0, "FIRST_DELAY": 0.0, "MIN_WAIT": 5, "MAX_WAIT": 10}
+EAGER = {"INTERVAL": 0.02, "MIN_CALL_RATE": 0, "FIRST_DELAY": 0.0, "MIN_WAIT": 5, "MAX_WAIT": 10}
 
 
 class Site:
