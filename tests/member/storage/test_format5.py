@@ -15,8 +15,7 @@ from paxoskv.member.storage import journal
 from paxoskv.member.storage._rocks import Database
 from paxoskv.member.storage.disk import Disk
 
-from .format5 import unpack
-from .format5.make import SMALL_JOURNAL, remembered
+from .format5 import SMALL_JOURNAL, remembered, unpack
 from .old_directories import crash_states, identity_of, put_back, served
 
 
