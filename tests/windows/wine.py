@@ -14,6 +14,7 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 
 ROOT = Path(__file__).parents[2]
+PINS = ROOT / "constraints.txt"
 PROGRAMS = Path(__file__).parent / "programs"
 FOLDER = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "paxoskv-ci/windows")
 CPYTHON = FOLDER / "cpython"
@@ -52,10 +53,11 @@ def running_wine() -> Iterator[None]:
 
 
 def _build() -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    project = settings["project"]
     packages = [*project["dependencies"], *project["optional-dependencies"]["tls"]]
-    packages += "pip", "hatchling", "pytest", "freezegun"
-    stamp, inputs = FOLDER / "inputs", f"{packages}\n{Path(__file__).read_text()}"
+    packages += settings["dependency-groups"]["wine"]
+    stamp, inputs = FOLDER / "inputs", f"{packages}\n{PINS.read_text()}{Path(__file__).read_text()}"
     if not stamp.exists() or stamp.read_text() != inputs:
         stamp.unlink(missing_ok=True)
         for folder in CPYTHON, ENVIRONMENT["WINEPREFIX"]:
@@ -79,7 +81,7 @@ def _build_python(packages: list[str]) -> None:
     # Unlike pip, uv applies the markers of the target system.
     install = f"uv pip install --quiet --python-platform windows --python-version {VERSION}"
     where = f"--python={sys.executable}", f"--target={CPYTHON}/Lib/site-packages"
-    _run(install, "--only-binary=:all:", *where, *packages)
+    _run(install, "--only-binary=:all:", "--constraint", PINS, *where, *packages)
 
 
 def _run(command: str, *arguments: str | Path, env: dict[str, str] | None = None) -> None:
