@@ -273,6 +273,44 @@ async def test_what_has_arrived_is_received_without_waiting(kind: str, files: Fi
         assert await received(ours, 5) == b"three"
 
 
+@every_kind
+async def test_a_descriptor_is_given_up_before_it_is_closed(kind: str, files: Files) -> None:
+    async with pair(kind, files) as (ours, _, _):
+        descriptor, seen = ours.descriptor, []
+        assert (descriptor is None) == (kind == "memory")
+        ours.on_close(lambda: seen.append(ours.descriptor))
+        ours.close()
+        ours.close()
+        assert (seen, ours.descriptor) == ([] if descriptor is None else [descriptor], None)
+
+
+@pytest.mark.parametrize("kind", KINDS[1:3])
+async def test_tls_cannot_be_polled_while_it_holds_records(kind: str, files: Files) -> None:
+    async with pair(kind, files) as (ours, theirs, _):
+        for part in b"one ", b"two ", b"three":
+            theirs.send_now(part)
+        await wait_all_tasks_blocked(IDLE_WAIT)
+        assert (await ours.receive(), ours.descriptor) == (b"one ", None)
+        assert ours.receive_now() == b"two three"
+        assert ours.descriptor is not None
+
+
+@pytest.mark.parametrize("kind", KINDS[1:3])
+@pytest.mark.parametrize("last", ["end", "corrupt"])
+async def test_tls_cannot_be_polled_for_an_end_that_came_with_data(
+    kind: str, last: str, files: Files
+) -> None:
+    async with pair(kind, files) as ends:
+        ends.theirs.send_now(b"data")
+        if last == "end":
+            ends.theirs.send_eof()
+        else:
+            ends.inject(last)
+        await wait_all_tasks_blocked(IDLE_WAIT)
+        assert (ends.ours.receive_now(), ends.ours.descriptor) == (b"data", None)
+        assert await outcome(ends.ours.receive()) == RECEIVED[last]
+
+
 @pytest.mark.parametrize("kind", KINDS[:3])
 async def test_a_peer_that_has_stopped_sending_can_still_be_answered(
     kind: str, files: Files
