@@ -73,9 +73,9 @@ def handoffs(held: Measured) -> Measured:
 def summarize(measured: Measured) -> dict[str, Any]:
     """Return what was measured under a load, as the results have it.
 
-    ``rate`` is in calls per second, ``median`` and ``p99`` are in milliseconds. ``clients`` and
-    ``members`` are the CPU time of a call, in microseconds. ``others`` is the share of the
-    CPUs that all other processes used meanwhile, in percent.
+    ``rate`` is in calls per second, ``median`` and ``p99`` are in milliseconds. ``clients``,
+    ``members`` and ``busiest`` (of the members) are the CPU time of a call, in microseconds.
+    ``others`` is the share of the CPUs that all other processes used meanwhile, in percent.
     """
     times = sorted(measured.took)
     calls = len(times) or float("nan")
@@ -85,7 +85,8 @@ def summarize(measured: Measured) -> dict[str, Any]:
         "median": percentile(times, 50) * 1e3,
         "p99": percentile(times, 99) * 1e3,
         "clients": used.clients / calls * 1e6,
-        "members": used.members / calls * 1e6,
+        "members": sum(used.members.values()) / calls * 1e6,
+        "busiest": max(used.members.values(), default=0.0) / calls * 1e6,
         "others": used.others(measured.seconds),
         "errors": measured.errors,
     }
