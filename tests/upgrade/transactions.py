@@ -1,14 +1,15 @@
 """Tellers of both releases move money during an upgrade and the way back, and are killed (R14).
 
 This process is the auditor: its ``get_many`` must always show the whole sum. A client of the
-previous release reads the same accounts, whose prefix is purged again and again.
+previous release reads the same accounts, whose prefix is purged again and again. Beside them, a
+blocking writer of each release watches the other's key, and the new one writes directly.
 """
 
 from __future__ import annotations
 
 import json
 import signal
-from itertools import cycle
+from itertools import cycle, permutations
 from pathlib import Path
 
 import trio
@@ -50,11 +51,16 @@ class Transactions(Processes):
                 await kv.put(f"{release} teller", 0)
                 await self._start_teller(release)
             await self.start("observer", "old", _program("observer"), *self._addresses)
+            for own, other in permutations(self._pythons):
+                name, keys = f"{own} writer", (f"{own} writer", f"{other} writer")
+                await self.start(name, own, _program("writer"), *keys, *self._addresses)
             # The first transaction of 0.16.0 makes no pause, so a reader could miss it.
             await self.until(lambda: bool(self.output("old teller")))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._audit, kv)
                 await self._replace_members(kv)
+                for release in self._pythons:
+                    await self._finish_writer(kv, f"{release} writer")
                 await self._kill_until_recovered(kv)
                 for release in self._pythons:
                     await self._kill_teller(release)
@@ -119,16 +125,34 @@ class Transactions(Processes):
         assert counts == [*range(counts[0], counts[-1] + 1)], counts
         assert (await kv.get(name)).val - counts[-1] in {0, 1}
 
+    async def _finish_writer(self, kv: KV, name: str) -> None:
+        """Kill a writer. Its key must have each write, and the unfinished one at most."""
+        assert self.running[name].poll() is None, f"{name} has ended:\n{self.output(name)}"
+        await self.finish(name, signal.SIGKILL)
+        last, _, direct = self._counts(name)
+        history = [(each.ver, each.val) for each in await kv.history(name)]
+        assert history[-1][0] - last in {0, 1}, (history[-1], last)
+        assert history == [(ver, ver) for ver in range(history[0][0], history[-1][0] + 1)]
+        print(f"the {name} has made {last + 1} writes, and begun {direct} of them directly")
+
+    def _counts(self, writer: str) -> list[int]:
+        """Return the numbers in the last whole line of a writer."""
+        lines = [each for each in self.output(writer).splitlines() if each.endswith("]")]
+        return json.loads(lines[-1]) if lines else [0, 0, 0]
+
     async def _work(self, kv: KV, state: str) -> None:
         """Wait until all clients have completed further calls, and purge the bank's prefix."""
         goals = {name: count + CALLS for name, count in self._progress().items()}
         await self.until(lambda: all(at >= goals[name] for name, at in self._progress().items()))
         assert await kv.purge(BANK, enable=True), "0.16.0 leaves its deleted records there"
-        print(f"both tellers work while {state}", flush=True)
+        print(f"the tellers and writers of both releases work while {state}", flush=True)
 
     def _progress(self) -> dict[str, int]:
         names = "old teller", "new teller", "observer"
-        return {name: self.output(name).count("\n") for name in names} | {"": self._audits}
+        progress = {name: self.output(name).count("\n") for name in names} | {"": self._audits}
+        progress["old writes"], progress["old changes"], _ = self._counts("old writer")
+        _, progress["new changes"], progress["direct writes"] = self._counts("new writer")
+        return progress
 
     async def _audit(self, kv: KV) -> None:
         """Read the accounts with look-ups, with a page of listed keys, and by their prefix."""
