@@ -30,11 +30,10 @@ def test_every_command_is_listed_with_all_its_options() -> None:
     commands = dict(cli.commands)
     commands |= {f"token {name}": each for name, each in commands.pop("token").commands.items()}
     for name, command in commands.items():
-        listed = rows[name] | {*re.findall(r"\[(--json)\]", sections[name])}
+        usage = sections[name].split("```")[1]
+        listed = rows[name] | {*re.findall(r"\[(--[\w-]+)", usage)}
         if name not in no_clients:
             listed |= rows["Client options"]
-        for names, other in re.findall(r"For (`--[^.]*),\ssee\s\[(.*)\]", sections[name]):
-            listed |= {*re.findall(r"--[\w-]+", names)} & rows[other]
         options = {each for param in command.params for each in param.opts if each[0] == "-"}
         assert listed == options, name
 

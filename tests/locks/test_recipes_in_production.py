@@ -25,7 +25,7 @@ from paxoskv.member.jobs.expiry import expire
 from paxoskv.member.jobs.settling import settle
 from tests.rights.clusters import certified, guarded
 from tests.support.network import ROUND_TRIP, Member
-from tests.support.recipes import RECIPES_PAGE, recipe
+from tests.support.recipes import RECIPES_PAGE, recipe, transfer
 
 PREFIX = "app/"
 OUTAGE = 12  # seconds; longer than a lease
@@ -149,7 +149,7 @@ async def transfers(site: Site) -> None:
     async def pay(kv: KV, _: str) -> None:
         for _attempt in range(3):
             with suppress(ValueError):
-                await recipe("transfer")(kv, "accounts", "from", "to", 3)
+                await transfer(kv, "accounts", "from", "to", 3)
 
     await site.kv.create("accounts", {"from": 25, "to": 0})
     await site.run(pay)
@@ -231,16 +231,6 @@ async def jobs(site: Site) -> None:
     assert not await site.kv.get_many(NAMES)
 
 
-async def counting(site: Site) -> None:
-    results = []
-
-    async def count(kv: KV, me: str) -> None:
-        results.extend([await recipe("count")(kv, "counter", f"{me}{call}") for call in range(3)])
-
-    await site.run(count)
-    assert sorted(results) == [*range(1, 10)]
-
-
 async def counting_by_region(site: Site) -> None:
     returned = 0
 
@@ -260,13 +250,12 @@ async def logging_events(site: Site) -> None:
     log_event, positions = recipe("log_event"), {}
 
     async def append(kv: KV, me: str) -> None:
-        position = 0
         for event in range(3):
-            position = await log_event(kv, "log", f"{me}{event}", event, position)
+            position = await log_event(kv, "log", f"{me}{event}", f"{me}{event}")
             positions[position] = f"{me}{event}"
 
     await site.run(append)
-    logged = [entry.val[0] async for entry in site.kv.scan("log/")]
+    logged = [entry.val async for entry in site.kv.scan("log/")]
     assert dict(enumerate(logged)) == positions
     assert len({*logged}) == len(logged) == 3 * len(NAMES)
 
@@ -286,12 +275,11 @@ SCENARIOS: dict[Scenario, list[str]] = {
     election: ["lead", "observe"],
     registry: ["register", "lookup"],
     settings: ["configure"],
-    transfers: ["transfer"],
+    transfers: [],
     fenced_writes: [],
     readers_and_a_writer: ["reading", "writing"],
     meetings: ["meet"],
     jobs: ["do_jobs"],
-    counting: ["count"],
     counting_by_region: ["total"],
     logging_events: ["log_event"],
     requests: ["allow"],

@@ -23,7 +23,7 @@ from tests.checkers.chaos.holder import Skew
 from tests.checkers.simulation.processes import HERE, Processes
 from tests.support.expiring import expiring
 from tests.support.network import ROUND_TRIP
-from tests.support.recipes import recipe
+from tests.support.recipes import recipe, transfer
 from tests.tiers import sizes
 
 Program = Callable[[KV, str], Awaitable[object]]
@@ -57,7 +57,7 @@ class Site:
 
 @asynccontextmanager
 async def open_site() -> AsyncIterator[Site]:
-    async with expiring(1) as ((member,), kv), trio.open_nursery() as nursery:
+    async with expiring(1, settles=True) as ((member,), kv), trio.open_nursery() as nursery:
         yield Site(kv, member.address, nursery)
         nursery.cancel_scope.cancel()
 
@@ -194,21 +194,21 @@ async def test_a_killed_instance_leaves_the_registry(autojump_clock: MockClock) 
         assert await lookup(site.kv, "mail") == [survivor]
 
 
-async def test_a_killed_caller_counts_once_and_transfers_all_or_nothing(
+async def test_a_killed_caller_logs_once_and_transfers_all_or_nothing(
     autojump_clock: MockClock,
 ) -> None:
-    count_once, transfer = recipe("count"), recipe("transfer")
+    log_event = recipe("log_event")
 
     async def call(kv: KV, me: str) -> None:
-        await count_once(kv, "counter", me)
+        await log_event(kv, "log", me, None)
         await transfer(kv, "accounts", "a", "b", 1)
 
     async with open_site() as site:
         await site.kv.put("accounts", {"a": 20, "b": 0})
         for number in range(1, 17):
             victim = site.start(call)
-            await trio.sleep(number * ROUND_TRIP / 2)
+            await trio.sleep(number * ROUND_TRIP * 0.75)
             site.kill(victim)
-            assert await count_once(site.kv, "counter", victim) == number
+            assert await log_event(site.kv, "log", victim, None) == number - 1
         balances = (await site.kv.get("accounts")).val
         assert 0 < balances["b"] == 20 - balances["a"] < 16

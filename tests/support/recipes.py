@@ -26,3 +26,20 @@ def recipe(name: str) -> Callable[..., Any]:
     names: dict[str, Any] = {"logging": logging, "math": math, "paxoskv": paxoskv, "trio": trio}
     exec(found[1], names)
     return names[name]  # type: ignore[no-any-return]
+
+
+async def transfer(kv: paxoskv.KV, key: str, source: str, target: str, amount: int) -> None:
+    """Move an amount within one dict, with ``update`` and ``settle``, as the manual advises."""
+
+    def move(balances: dict[str, int]) -> dict[str, int]:
+        if balances[source] < amount:
+            raise ValueError(f"{source} has only {balances[source]}")
+        return balances | {source: balances[source] - amount, target: balances[target] + amount}
+
+    while True:
+        try:
+            await kv.update(key, move)
+        except paxoskv.Unavailable as error:
+            if not await kv.settle(error):  # otherwise a retry would pay twice
+                continue
+        return

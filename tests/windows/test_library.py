@@ -23,7 +23,11 @@ def printed(page: str, words: str) -> str:
 
 
 def test_the_first_examples(windows: Shell) -> None:
-    assert windows.run("python", "-c", printed("README.md", "open_local_cluster"))
+    with windows.start("paxoskv", "dev", "--port=0") as dev:
+        program = printed("README.md", "transact").replace(
+            "127.0.0.1:3331", dev.line().split('"')[1]
+        )
+        assert windows.run("python", "-c", program).split() == [b"second"]
     assert windows.run("python", ROOT / "docs/examples/tiny_paxos.py").count(b" wins") == 2
 
 

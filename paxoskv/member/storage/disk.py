@@ -65,7 +65,7 @@ class FilesDeletedError(StoreError):
     def _describe(self) -> str:
         return (
             f"{self.file} was deleted or replaced. Do not stop this member unless the others have "
-            "a quorum, because its open files may be the last copy; see docs/troubleshooting.md"
+            "a quorum, because its open files may be the last copy; see docs/backup.md"
         )
 
 

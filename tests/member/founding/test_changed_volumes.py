@@ -79,7 +79,7 @@ def test_deleted_members_are_replaced_or_their_files_rescued(site: Site, tmp_pat
     until(lambda: all(node.is_ready() for node in site.nodes))
     assert site.run("put", "k", "2").code == 0
 
-    manual = (Path(__file__).parents[3] / "docs/troubleshooting.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/backup.md").read_text()
     (recipe,) = re.findall(r"```sh\n([^`]*/proc/\$PID[^`]*)```", manual)
     for node in site.nodes:
         delete(node.volume)

@@ -107,10 +107,11 @@ def test_the_example_prints_what_the_page_shows(tmp_path: Path) -> None:
     pytest.importorskip("rocksdict")
     if not shutil.which("curl"):
         pytest.skip("curl is not installed")
-    [example] = blocks("docs/gateway.md", "console")
-    commands = [f"{each}; echo" for each in re.findall(r"^\$ (.*)", example, re.MULTILINE)]
+    examples = "".join(blocks("docs/gateway.md", "console"))
+    steps = re.findall(r"(?m)^\$ (.*)\n((?:[^$].*\n)*)", examples)
+    commands = [command + "; echo" * bool(shown) for command, shown in steps]
     script = "\n".join(["paxoskv dev --gateway 2> /dev/null", *commands])
-    assert run(script, tmp_path) == re.sub(r"(?m)^\$ .*\n", "", example)
+    assert run(script, tmp_path) == "".join(shown for _, shown in steps)
 
 
 @pytest.mark.slow
