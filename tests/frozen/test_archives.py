@@ -42,6 +42,8 @@ DIGESTS = {
     "0.15.0-sqlite": "c60ef1020352660a",
     "0.16.0-rocksdb": "66b9f628298b5f87",
     "0.16.0-sqlite": "8577c654262182c3",
+    "0.17.0-rocksdb": "af93626e7e01007e",
+    "0.17.0-sqlite": "cd41d035b94193dc",
 }
 """The start of each archive's SHA-256. A release that changes what is stored adds archives."""
 
