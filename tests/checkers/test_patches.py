@@ -20,7 +20,7 @@ from tests.paxos import breaks as paxos
 from tests.support import purge_bugs
 from tests.support.breaks import Break, applied, find_error, replacement
 
-from .chaos import broken_audit, broken_member
+from .chaos import broken_audit, broken_client, broken_member
 from .model import breaks as model
 from .model import set_breaks
 from .simulation.bugs.table import BUGS
@@ -36,6 +36,7 @@ TABLES = {
     "journal": test_journal.BREAKS,
     "chaos": {name: each.patch for name, each in broken_member.BUGS.items()},
     "audit": {name: patch for name, (patch, _) in broken_audit.BUGS.items()},
+    "direct": {name: patch for name, (patch, _) in broken_client.DIRECT_BUGS.items()},
     "simulation": {name: each.patch for name, each in BUGS.items()},
     "setup": {f"{each.name} of {name}": each for name in BUGS for each in BUGS[name].runs.setup},
 }

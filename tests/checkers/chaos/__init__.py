@@ -12,6 +12,8 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - distant writers of a busy key learn each other's versions by Await, and are part of that history;
 - a write or a `settle` whose version is dropped gets the right answer from the winner it is told;
 - at most one call wins a version, and one repeat of a `set` hears of an earlier attempt's win;
+- blocking writes that bypass trio are part of that history, also if trio continues them, Ctrl-C
+  interrupts them, or the process forks; the :mod:`.direct_writers` meet faults only with ``lulls``;
 - no process exits unexpectedly, and an old copy of a member's directory is refused;
 - a member leaves alone a volume that is mounted over its directory;
 - the status shows a newcomer's progress, and each line of a JSON log is one object;

@@ -39,6 +39,7 @@ class Feature(StrEnum):
     LATE_WRITES = "late-writes"  # writes time out, and are settled once their version is dropped
     BANK = "bank"  # transactions move money between accounts, which plain calls use too
     AUDIT = "audit"  # the clients watch each other's writes with `every=True`
+    LULLS = "lulls"  # long faults take turns, with pauses in which writes can bypass trio
 
 
 Features = frozenset[Feature]
@@ -49,8 +50,9 @@ APIS = Feature.TRIO, Feature.SYNC, Feature.ASYNCIO
 LIKELIHOOD = 0.65
 """Of each feature. It is above a half because bugs tend to need several features at once."""
 
-LIKELIHOODS = dict.fromkeys(Feature, LIKELIHOOD) | {Feature.GEOGRAPHY: 0.3}
-"""A geography is rarer, because far fewer calls fit into such a run."""
+LIKELIHOODS = dict.fromkeys(Feature, LIKELIHOOD) | {Feature.GEOGRAPHY: 0.3, Feature.LULLS: 0.3}
+"""Two are rarer: far fewer calls fit into a run with a geography, and fewer faults into one with
+lulls."""
 
 
 def draw(seed: int, on: Collection[Feature] = (), off: Collection[Feature] = ()) -> Features:

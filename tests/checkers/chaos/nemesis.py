@@ -7,8 +7,8 @@ import shutil
 import signal
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
 
@@ -35,6 +35,10 @@ to the newcomer may take minutes to catch up with them."""
 RARER = 4
 """While members stay down, the pauses between faults are so many times longer. Almost every fault
 then takes the majority away, and at the usual rate, hardly any write would succeed."""
+
+LULL = 1.0, 2.0
+"""Between so many seconds pass before each long fault, if the run has lulls. A direct write needs a
+second connection to every member, and overlapping faults hardly ever leave time for those."""
 
 
 class Nemesis:
@@ -79,6 +83,7 @@ class Nemesis:
         self.gateways = gateways
         self.features = features
         self.processes, self.callers = trio.Lock(), trio.Lock()
+        self._long_fault = trio.Lock()  # is held during a lull, and the long fault after it
         self._done = done
         self._log = log
         self.seed = seed
@@ -163,11 +168,26 @@ class Nemesis:
             # All faults in a random order, so that a short run has many kinds.
             for fault in maker.rng.sample(maker.faults, len(maker.faults)):
                 await self.sleep(maker.rng.uniform(0, 2 * pause) * self.cluster.slowness**0.5)
-                async with maker.lock:
-                    if self._over.is_set() or (self._is_due and maker.has_done_all.is_set()):
+                async with self._turn(maker), maker.lock:
+                    if self._has_finished(maker):
                         return
                     await self._cause(fault, maker)
             maker.has_done_all.set()
+
+    def _has_finished(self, maker: _Trouble) -> bool:
+        return self._over.is_set() or (self._is_due and maker.has_done_all.is_set())
+
+    @asynccontextmanager
+    async def _turn(self, maker: _Trouble) -> AsyncIterator[None]:
+        """If the run has lulls, let a long fault wait for the end of the others, and a lull."""
+        is_long = isinstance(maker, _Processes | _Network | _Members)
+        if not (is_long and Feature.LULLS in self.features):
+            yield
+            return
+        async with self._long_fault:
+            if not self._has_finished(maker):
+                await self.sleep(maker.rng.uniform(*LULL) * self.cluster.slowness**0.5)
+            yield
 
     async def _cause(self, fault: Fault, maker: _Trouble) -> None:
         """Cause a fault. The busier the machine is, the longer the clients may then recover."""

@@ -183,6 +183,7 @@ async def run(
     history = _history(scratch)
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
     steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
+    steps.update(f"direct {each['end']}" for each in read_events(scratch.glob("*.ends")))
     steps["early Accepts"] = len([*read_events(scratch.glob("*.early"))])
     steps["pair votes"] = len([*read_events(scratch.glob("*.pairs"))])
     for each in read_events(scratch.glob("*.told")):
@@ -232,7 +233,8 @@ def _clients(
     """Make the clients, which take the APIs of the run in turn."""
     apis = [each for each in APIS if each in features]
     tls = cluster.tls.directory and str(cluster.tls.directory)
-    spec = Spec("", str(scratch), seed, "", sorted(features), tls, cluster.addresses)
+    addresses = cluster.addresses
+    spec = Spec("", str(scratch), seed, "", sorted(features), tls, addresses, len(addresses))
     clients = [
         Client(spec._replace(name=f"c{n}", api=apis[(seed + n) % len(apis)]), cluster.nursery)
         for n in range(count)

@@ -8,6 +8,7 @@ from itertools import pairwise
 
 from tests.checkers.linearizability.history import WRITING, Operation, Outcome
 
+from .direct_writers import ENDS
 from .run import Result
 
 
@@ -25,6 +26,8 @@ def summary(result: Result) -> Iterator[str]:
     yield f"{len(history)} calls on {len({each.key for each in history})} keys"
     yield f"{len(result.holds)} blocks held a lock or a permit, or kept a value"
     yield f"{result.steps['direct reads']} reads were completed in the caller's thread"
+    won, continued, interrupted = (result.steps[f"direct {end}"] for end in ENDS)
+    yield f"{won} writes were completed there, {continued} continued, and {interrupted} interrupted"
     yield f"{result.steps['awaited']} versions were learned by Await"
     yield f"{result.steps['early Accepts']} writes sent an early Accept"
     yield f"{result.steps['pair votes']} votes were cast at a pair ballot"

@@ -20,10 +20,13 @@ from . import (
     gateways,
     machines,
 )
+from .direct_writers import ENDS
 from .features import APIS, Feature, draw
 from .keys import SEMAPHORE
 from .run import run
 from .summary import summary
+
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has direct calls")
 
 
 @needs_openssl
@@ -31,9 +34,9 @@ from .summary import summary
 @pytest.mark.cpu(math.inf)  # the clients work until the cluster has healed, however long that is
 @pytest.mark.timeout(300)  # a busy machine slows the run down severalfold
 async def test_a_short_run(tmp_path: Path) -> None:
-    """It leaves out the features that start many more processes."""
+    """It leaves out the features that start many more processes, and lets faults overlap."""
     costly = {Feature.RECONFIGURATION, Feature.STRAYS, Feature.BACKUPS, Feature.GATEWAYS}
-    features = frozenset(Feature) - costly - {Feature.VOLUMES}
+    features = frozenset(Feature) - costly - {Feature.VOLUMES, Feature.LULLS}
     result = await run(
         tmp_path, acceptors=3, clients=3, seconds=4, seed=1, features=features, say=print
     )
@@ -49,11 +52,14 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.steps["jobs skipped"], report
     for step in "transfer", "fenced", "get_many", "get_prefix":
         assert result.steps[f"bank {step}"], report
+    if sys.platform == "linux":
+        for end in ENDS:
+            assert result.steps[f"direct {end}"], report
 
 
 @needs_openssl
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has direct reads")
+@needs_linux
 async def test_direct_reads_are_linearizable(tmp_path: Path) -> None:
     features = frozenset({Feature.SYNC, Feature.TLS, Feature.RECONFIGURATION, Feature.DROPS})
     result = await run(
@@ -62,6 +68,22 @@ async def test_direct_reads_are_linearizable(tmp_path: Path) -> None:
     print(*summary(result), sep="\n")
     assert not result.problems
     assert result.steps["direct reads"]
+
+
+@needs_openssl
+@pytest.mark.slow
+@needs_linux
+async def test_direct_writes_are_linearizable(tmp_path: Path) -> None:
+    """With closed clients, a writer forks. On a full disk, the syncs of a member fail."""
+    features = frozenset({Feature.SYNC, Feature.LULLS, Feature.TLS, Feature.RIGHTS})
+    features |= {Feature.RECONFIGURATION, Feature.CLOSED_CLIENTS}
+    sizes = {"acceptors": 3, "clients": 2, "seconds": 8}
+    result = await run(tmp_path, **sizes, seed=5, features=features, say=print, exhaustive=True)
+    print(*summary(result), sep="\n")
+    assert not result.problems
+    assert {"full disk", "replace", "lost disk"} <= result.faults.keys()
+    for end in ENDS:
+        assert result.steps[f"direct {end}"]
 
 
 @pytest.mark.slow
@@ -95,7 +117,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
         clients=3,
         seconds=4,
         seed=1,
-        features=frozenset(Feature),
+        features=frozenset(Feature) - {Feature.LULLS},  # its faults are to overlap
         say=said.append,
         exhaustive=True,
     )
@@ -165,6 +187,22 @@ async def test_a_broken_client_is_found(
     print(len(result.problems), *result.problems[:10], sep="\n")
     _, wrong = broken_client.BUGS[name]
     assert any(wrong in each for each in result.problems)
+
+
+@pytest.mark.slow
+@needs_linux
+@pytest.mark.parametrize("name", broken_client.DIRECT_BUGS)
+async def test_a_broken_direct_write_is_found(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machines, "CLIENT_COMMAND", [broken_client.__name__, name])
+    features = frozenset({Feature.SYNC, Feature.LULLS})
+    result = await run(
+        tmp_path, acceptors=3, clients=2, seconds=20, seed=3, features=features, say=print
+    )
+    print(len(result.problems), *result.problems[:10], *summary(result), sep="\n")
+    _, wrong = broken_client.DIRECT_BUGS[name]
+    assert any(re.search(wrong, each) for each in result.problems)
 
 
 @pytest.mark.slow

@@ -72,7 +72,7 @@ async def test_only_what_a_member_has_not_learned_is_found_among_many_distant_ke
 @pytest.mark.slow
 async def test_a_client_that_is_stuck_or_meets_an_unexpected_error_is_found(tmp_path: Path) -> None:
     async with open_cluster(tmp_path, 1, frozenset(), seed=0) as cluster:
-        spec = Spec("c", str(tmp_path), 0, Feature.SYNC, [], None, cluster.addresses)
+        spec = Spec("c", str(tmp_path), 0, Feature.SYNC, [], None, cluster.addresses, members=1)
         client = Client(spec, cluster.nursery)
         async with ending([client]), cluster.open_kv() as kv:
             await kv.put(MARKER, "stays")
@@ -97,7 +97,9 @@ async def test_a_client_that_is_stuck_or_meets_an_unexpected_error_is_found(tmp_
 async def test_an_idle_sync_client_with_a_namespace_has_ended_its_watches(tmp_path: Path) -> None:
     async with open_cluster(tmp_path, 1, frozenset(), seed=0) as cluster:
         features: list[str] = [Feature.PREFIX_WATCHES]
-        spec = Spec("c", str(tmp_path), 0, Feature.SYNC, features, None, cluster.addresses)
+        spec = Spec(
+            "c", str(tmp_path), 0, Feature.SYNC, features, None, cluster.addresses, members=1
+        )
         client = Client(spec, cluster.nursery)
         async with ending([client]), cluster.open_kv() as kv:
             await kv.put(MARKER, "stays")
