@@ -22,13 +22,13 @@ def printed(page: str, words: str) -> str:
     return next(each for each in blocks if words in each)
 
 
-def test_the_first_examples(windows: Shell) -> None:
-    with windows.start("paxoskv", "dev", "--port=0") as dev:
-        program = printed("README.md", "transact").replace(
-            "127.0.0.1:3331", dev.line().split('"')[1]
-        )
-        assert windows.run("python", "-c", program).split() == [b"second"]
-    assert windows.run("python", ROOT / "docs/examples/tiny_paxos.py").count(b" wins") == 2
+def test_the_first_examples(installed: Shell, tmp_path: Path) -> None:
+    shell = installed._replace(folder=tmp_path)
+    with shell.start("paxoskv", "dev", "--port=0") as dev:
+        addresses = dev.line().split('"')[1]
+        program = printed("README.md", "transact").replace("127.0.0.1:3331", addresses)
+        assert shell.run("python", "-c", program).split() == [b"second"]
+    assert shell.run("python", ROOT / "docs/examples/tiny_paxos.py").count(b" wins") == 2
 
 
 def test_the_tutorial(installed: Shell, tmp_path: Path) -> None:
