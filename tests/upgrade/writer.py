@@ -14,8 +14,9 @@ from itertools import count
 
 import paxoskv
 
-PAUSE = 0.005
-"""Seconds between two writes. A commit notice then mostly waits for the next Accept."""
+BURST, PAUSE = 3, 0.1
+"""After so many writes, it pauses for so many seconds. So some commit notices leave with the next
+Accept, and some by the timer."""
 
 
 def main(own: str, other: str, *addresses: str) -> None:
@@ -36,7 +37,8 @@ def main(own: str, other: str, *addresses: str) -> None:
     for ver in count():
         kv.set(own, ver, ver)
         print(json.dumps([ver, len(seen), kv._inner._whole.rounds.direct_count]), flush=True)
-        time.sleep(PAUSE)
+        if ver % BURST == 0:
+            time.sleep(PAUSE)
 
 
 if __name__ == "__main__":
