@@ -121,11 +121,17 @@ class HttpTeller(Teller):
     LOCK = LEADER
 
     @asynccontextmanager
-    async def working(self, pause: float, patience: float) -> AsyncIterator[None]:
-        """Take steps during a block. After it, each kind of call must succeed within a time."""
+    async def working(
+        self, pause: float, patience: float, rests: Callable[[], bool] = bool
+    ) -> AsyncIterator[None]:
+        """Take steps during a block. After it, each kind of call must succeed within a time.
 
-        async def repeat(step: Callable[[], Any]) -> None:
-            while True:
+        Args:
+            rests: returns whether to take no further step before the end of the block.
+        """
+
+        async def repeat(step: Callable[[], Any], is_over: Callable[[], bool] = bool) -> None:
+            while not is_over():
                 with suppress(OutcomeLost, Unavailable):
                     await step()
                 await trio.sleep(self.rng.uniform(0, 2 * pause))
@@ -135,7 +141,7 @@ class HttpTeller(Teller):
             leading.start_soon(repeat, self._lead)
             async with trio.open_nursery() as nursery:
                 for _ in range(TASKS):
-                    nursery.start_soon(repeat, self.step)
+                    nursery.start_soon(repeat, self.step, rests)
                 yield
                 nursery.cancel_scope.cancel()
             self.kv = self.kv.with_timeout(patience)

@@ -137,33 +137,38 @@ async def run(
                 longest=seconds / 4,
                 down=down,
             )
-            async with (
-                gateways.running(),
-                backups.running(Feature.BACKUPS in features),
-                trio.open_nursery() as talk,
-            ):
-                talk.start_soon(_progress, faults, seconds, say)
-                if Feature.METRICS in features:
-                    talk.start_soon(scrape, cluster.made, problems)
-                if Feature.TRANSFERS in features:
-                    talk.start_soon(transfer, cluster, seed, problems)
-                if Feature.TENANTS in features:
-                    talk.start_soon(tenants.run, cluster.open_kv, MARKER)
-                if Feature.PURGES in features:
-                    talk.start_soon(purges.run)
-                await nemesis.run(seconds, exhaustive=exhaustive)
-                if not nemesis.problems:
-                    await nemesis.go_on(lambda: checks.idleness(_history(scratch), nemesis.periods))
-                await nemesis.start(*nemesis.dead)
-                talk.cancel_scope.cancel()
+            # The gateways' teller says goodbye last. It reads and writes in separate requests, and
+            # so could starve for as long as the other tellers work.
+            async with gateways.running():
+                async with (
+                    backups.running(Feature.BACKUPS in features),
+                    trio.open_nursery() as talk,
+                ):
+                    talk.start_soon(_progress, faults, seconds, say)
+                    if Feature.METRICS in features:
+                        talk.start_soon(scrape, cluster.made, problems)
+                    if Feature.TRANSFERS in features:
+                        talk.start_soon(transfer, cluster, seed, problems)
+                    if Feature.TENANTS in features:
+                        talk.start_soon(tenants.run, cluster.open_kv, MARKER)
+                    if Feature.PURGES in features:
+                        talk.start_soon(purges.run)
+                    await nemesis.run(seconds, exhaustive=exhaustive)
+                    if not nemesis.problems:
+                        await nemesis.go_on(
+                            lambda: checks.idleness(_history(scratch), nemesis.periods)
+                        )
+                    await nemesis.start(*nemesis.dead)
+                    talk.cancel_scope.cancel()
+                if steps:
+                    say("besides: " + ", ".join(f"{count} {what}" for what, count in steps.items()))
+                say("all is healed")
+                gateways.finish()
+                healed = trio.current_time()
+                await _all(caller.finish for caller in callers)
+                recovery = trio.current_time() - healed
             problems += nemesis.problems + gateways.check()
             http = gateways.clients.done
-            if steps:
-                say("besides: " + ", ".join(f"{count} {what}" for what, count in steps.items()))
-            say("all is healed")
-            healed = trio.current_time()
-            await _all(caller.finish for caller in callers)
-            recovery = trio.current_time() - healed
             if not any(caller.problems for caller in callers):  # else one may still watch
                 problems += await checks.leftover_watches(cluster.acceptors)
             if Feature.METRICS in features:
