@@ -133,15 +133,23 @@ async def _write_one(store: Store, operations: list[Operation]) -> _Outcome:
 
 
 async def _get(store: Store, call: ApiCall, operations: list[Operation]) -> _Outcome:
+    if len(operations) == 1:  # it costs no more than a GET
+        found = {operations[0].key: await store.keys.read(operations[0].key)}
+    else:
+        found = await _read_together(store, operations)
+    (draft := Draft(store.keys, found)).run(operations)
+    call.request.until_sent.enter_context(call.share.buffering(draft, draft.size))
+    return draft, lambda _: 0
+
+
+async def _read_together(store: Store, operations: list[Operation]) -> dict[str, Version]:
     seen = await read_many(store.kv._whole, [*{each.key: None for each in operations}])
     _check_read(operations, seen)
     found = {key: to_version(entry_of(key, known)) for key, known in seen.items()}
     holders = [*{each.content.session for each in found.values()} - {""}]
     sessions = await map_concurrently(store.sessions.get, holders) if holders else ()
     _check_holders(found, {each.id for each in sessions if each}.__contains__)
-    (draft := Draft(store.keys, found)).run(operations)
-    call.request.until_sent.enter_context(call.share.buffering(draft, draft.size))
-    return draft, lambda _: 0
+    return found
 
 
 async def _transact(store: Store, call: ApiCall, operations: list[Operation]) -> _Outcome:
