@@ -11,8 +11,10 @@ from paxoskv import Compacted, VersionTaken
 from paxoskv.client.turns.state import PATIENT, Pace, State, TurnState
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.wire.messages import TURN, WATCH, Turn
-from tests.checkers.starvation.named import MIXES
+from tests.checkers.starvation.mixes import Mix, Writer
+from tests.checkers.starvation.named import MIXES, RACKS
 from tests.checkers.starvation.run import check
+from tests.checkers.starvation.sicknesses import Sickness
 from tests.client.steps import coordinator_of, warm
 from tests.support.network import network
 
@@ -183,3 +185,16 @@ async def test_sets_keep_their_rate_in_the_queue_of_another_member(autojump_cloc
         assert watched == [each for each in members if turns_at(each)]
         assert [each.identity.acceptor for each in watched] == [successor]
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.heavy
+def test_a_distant_holder_keeps_its_lock_when_the_coordinator_falls_silent():
+    """Each renewal gives up its place just before a probe of the coordinator would be overdue."""
+    mix = Mix(
+        (Writer("holder", (0.05,) * 3), *[Writer("trier", RACKS, wait=0.5)] * 2),
+        spread=0.0,
+        coordinators=(0, 1, 2),
+        sickness=Sickness("frozen", 0, member=0, onset=0.5),
+        lease="lock",
+    )
+    assert not check(mix, 0, writes=30).faults
