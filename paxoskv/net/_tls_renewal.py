@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NoReturn
-from weakref import WeakKeyDictionary
+from weakref import ref
 
 import trio
 
@@ -54,12 +54,13 @@ class Renewal:
 
     def __init__(self, current: Callable[[], Credentials]) -> None:
         self._current = current
-        self._opened: WeakKeyDictionary[TLSStream, _Opened] = WeakKeyDictionary()
+        self._opened: dict[ref[TLSStream], _Opened] = {}
         self._woken = trio.Event()
 
     def add(self, stream: TLSStream, host: str, credentials: Credentials) -> None:
         """Track a new connection."""
-        self._opened[stream] = _Opened(host, credentials)
+        # A `WeakKeyDictionary` could lose a Ctrl-C; see `Certificates._admit`.
+        self._opened[ref(stream, self._opened.pop)] = _Opened(host, credentials)
 
     def wake(self) -> None:
         """Look at the connections now, because the files have changed."""
@@ -72,8 +73,10 @@ class Renewal:
             with trio.move_on_after(_RETRY_INTERVAL):
                 await self._woken.wait()
             self._woken = trio.Event()
-            for stream, opened in [*self._opened.items()]:
-                if not stream.is_closed and _is_outdated(opened.credentials, self._current()):
+            for each, opened in self._opened.copy().items():
+                if (stream := each()) is None or stream.is_closed:
+                    continue
+                if _is_outdated(opened.credentials, self._current()):
                     await self._renew(stream, opened)
 
     async def _renew(self, stream: TLSStream, opened: _Opened) -> None:

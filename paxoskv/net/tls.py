@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary, ref
 
 import trio
 
@@ -112,7 +112,7 @@ class Certificates:
         self._credentials = loaded or Credentials.load(self._files, host)
         self._renewal = Renewal(lambda: self._credentials)
         self._reading_since = math.inf  # when the thread that reads the files began, if one runs
-        self._admitted: WeakSet[TLSStream] = WeakSet()  # to abort if a CA is removed
+        self._admitted: set[ref[TLSStream]] = set()  # to abort if a CA is removed
         self._warned: tuple[list[str], float] = [], -math.inf  # last warnings, and their time
         self._clients: WeakKeyDictionary[TLSStream, _Client] = WeakKeyDictionary()
         self._client_warnings: dict[str, float] = {}  # when each was last logged
@@ -217,9 +217,10 @@ class Certificates:
                     stream.abort()
         if before.trusted <= loaded.trusted:
             return False
-        admitted, self._admitted = self._admitted, WeakSet()
-        for stream in admitted:
-            stream.abort()
+        admitted, self._admitted = self._admitted, set()
+        for each in admitted.copy():
+            if (distrusted := each()) is not None:
+                distrusted.abort()
         return True
 
     def trusted(self) -> tuple[dict[bytes, str], dict[bytes, str]]:
@@ -344,10 +345,12 @@ class Certificates:
         context.certificates = self
         return context
 
-    def _admit(self, stream: TLSStream, admitted: WeakSet[TLSStream]) -> Stream:
+    def _admit(self, stream: TLSStream, admitted: set[ref[TLSStream]]) -> Stream:
         """Track a connection whose handshake began while ``admitted`` was the current set."""
         if admitted is self._admitted:
-            admitted.add(stream)
+            # A blocking caller may free the stream of its direct calls. The callback of a `WeakSet`
+            # is Python code, so a Ctrl-C could be raised in it, where Python would ignore it.
+            admitted.add(ref(stream, admitted.discard))
         else:  # a CA was removed during the handshake
             stream.abort()
         return stream
