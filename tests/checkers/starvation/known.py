@@ -14,12 +14,9 @@ from typing import NamedTuple
 from .mixes import NEAR, Mix, Writer
 from .named import LONDON, MIXES, TOKYO, WASHINGTON, worldwide
 from .results import LOSES_LEASE, LOSES_WAIT, STARVES, TIMES_OUT, Report
-from .sicknesses import Sickness
 
 RARE = 7, 32
 """A named mix may meet a limit with at most so many of so many seeds."""
-
-MANY_TRIERS = 8
 
 OPENING_DUEL = "the opening duel"
 
@@ -53,14 +50,7 @@ def _has_hidden_queue(mix: Mix) -> bool:
     return is_cut_off and _has_remote_coordinator(mix)
 
 
-def _has_sudden_silence(mix: Mix) -> bool:
-    """Return whether a member falls silent while many clients poll a lock or a semaphore."""
-    is_sudden = mix.sickness is not None and mix.sickness.kind == "frozen"
-    return is_sudden and mix.lease != "keep" and mix.count("trier") >= MANY_TRIERS
-
-
 _NEW_WRITERS = MIXES["nine new writers on three continents"]
-_FAR = (0.03,) * 3
 
 LIMITS = {
     "two queues": Limit(
@@ -93,18 +83,6 @@ LIMITS = {
         replace(
             MIXES["a writer cannot reach the coordinator, and the next member is distant"],
             coordinators=(1, 0, 2),
-        ),
-    ),
-    "a sudden silence": Limit(
-        {LOSES_LEASE},
-        "each poller waits once for the silent member and overruns its turn, so the renewal duels",
-        _has_sudden_silence,
-        Mix(
-            (Writer("holder", _FAR), *[Writer("trier", _FAR, wait=1)] * MANY_TRIERS),
-            coordinators=(1, 2, 0),
-            sickness=Sickness("frozen", 0, member=0, onset=1.1),
-            start_together=True,
-            lease="lock",
         ),
     ),
 }

@@ -159,7 +159,12 @@ class Mix:
         """The manual's TTL, in seconds."""
         if self.lease == "keep":
             return advice.ttl(self.round_trip, keepers=len(self.writers))
-        return advice.ttl(self.round_trip, is_contended=len(self.writers) > 1)
+        kind, triers = self.sickness and self.sickness.kind, self.count("trier")
+        is_disturbed = (kind == "frozen" and triers >= advice.MANY_TRIERS) or (
+            kind == "some" and triers > 0
+        )
+        ttl = advice.ttl(self.round_trip, is_contended=len(self.writers) > 1)
+        return max(ttl, advice.disturbed_ttl(self.round_trip)) if is_disturbed else ttl
 
     @property
     def members(self) -> int:

@@ -72,6 +72,13 @@ MIXES["a distant holder, and one trier"] = Mix(
     spread=0.0,
     lease="lock",
 )
+MIXES["a member falls silent beside eight triers"] = Mix(
+    (Writer("holder", (0.03,) * 3), *[Writer("trier", (0.03,) * 3, wait=1)] * 8),
+    coordinators=(1, 2, 0),
+    sickness=Sickness("frozen", 0, member=0, onset=1.1),
+    start_together=True,
+    lease="lock",
+)
 MIXES["24 waiters on three continents"] = Mix(
     worldwide("waiter", 24, work=0.1), regions=WORLD, start_together=True, lease="lock"
 )

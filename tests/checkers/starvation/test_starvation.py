@@ -74,6 +74,7 @@ ONE_OF_EACH_KIND = (
     "puts beside each blind-sleeper",
     "a distant holder, and one trier",
     "24 waiters on three continents",
+    "a member falls silent beside eight triers",
     "a writer cannot reach the coordinator",
     "a writer cannot reach the coordinator, and the next member is distant",
     "occasional writers behind 16 near ones",
@@ -177,10 +178,6 @@ def test_a_known_limit_excuses_no_other_fault_and_no_other_mix() -> None:
     mix = LIMITS["a hidden queue"].example
     assert limit(mix, STARVES, TIMES_OUT) == "a hidden queue"
     assert not limit(replace(mix, coordinators=(0, 1, 2)), STARVES, TIMES_OUT)
-    mix = LIMITS["a sudden silence"].example
-    assert limit(mix, LOSES_LEASE) == "a sudden silence"
-    assert not limit(replace(mix, writers=mix.writers[:-1]), LOSES_LEASE)
-    assert not limit(replace(mix, sickness=replace(mix.sickness, kind="dead")), LOSES_LEASE)
 
 
 def test_a_third_of_the_mixes_are_spread_over_regions_of_every_kind() -> None:

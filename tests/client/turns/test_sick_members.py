@@ -189,7 +189,7 @@ async def test_sets_keep_their_rate_in_the_queue_of_another_member(autojump_cloc
 
 @pytest.mark.heavy
 def test_a_distant_holder_keeps_its_lock_when_the_coordinator_falls_silent():
-    """Each renewal gives up its place just before a probe of the coordinator would be overdue."""
+    """A renewal must keep its place until the probe of the coordinator is overdue."""
     mix = Mix(
         (Writer("holder", (0.05,) * 3), *[Writer("trier", RACKS, wait=0.5)] * 2),
         spread=0.0,
