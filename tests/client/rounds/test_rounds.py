@@ -369,7 +369,9 @@ async def test_r7_a_put_that_cannot_tell_what_became_of_it_says_who_could_have(
         assert kv.attempts == attempts + 1
         members[2].thaw()
         await trio.sleep(5)
+        members[1].freeze()  # it has not voted, so a quorum with it could also rule the write out
         assert await kv.settle(caught.value) is True
+        assert await kv.get("foo", 1) == caught.value.maybe
 
 
 @pytest.mark.heavy
