@@ -368,7 +368,7 @@ def test_a_lost_majority(site: Site, node: Node, tmp_path: Path) -> None:
         each.kill()
     names = {"FILE": str(tmp_path / "backup"), "DIRECTORY": str(survivor.volume)}
     save, restore = ([names.get(word, word) for word in each.split()] for each in advice.groups())
-    assert command(*save).code == 0
+    assert command(*save).code == 6  # it writes the file, but one directory is no majority
     survivor.volume.rename(tmp_path / "old")
     site.start(*site.nodes)
     assert site.run(*restore).code == 0
