@@ -1,8 +1,9 @@
-"""Data directories that are cheap to open, and an imitation of a mount that needs no root."""
+"""Data directories that are cheap to open, and what tests do to those that are in use."""
 
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,29 @@ def put_at(path: Path, other: Path) -> Path:
     hidden = path.rename(path.with_name(f"{path.name}.hidden"))
     other.rename(path)
     return hidden
+
+
+def copy_in_use(directory: Path, target: Path) -> Path:
+    """Copy a directory whose store is open to a new path, and return that.
+
+    RocksDB adds and deletes tables in the background. A plain copy may fail at a deleted table, or
+    have a manifest that names a table which it lacks. So this repeats until no file has come, gone
+    or grown meanwhile.
+    """
+
+    def sizes() -> dict[Path, int]:
+        return {each: each.stat().st_size for each in directory.rglob("*")}
+
+    def try_to_copy() -> bool:
+        shutil.rmtree(target, ignore_errors=True)
+        with suppress(FileNotFoundError, shutil.Error):
+            before = sizes()
+            shutil.copytree(directory, target)
+            return sizes() == before
+        return False
+
+    until(try_to_copy)
+    return target
 
 
 def delete(directory: Path) -> None:

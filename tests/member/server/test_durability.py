@@ -32,6 +32,7 @@ from paxoskv.member.storage.journal import BLOCK
 from paxoskv.status import cluster_status, report_status
 from paxoskv.tools.cli._output import show_status
 from paxoskv.values import to_entry
+from tests.support.directories import copy_in_use
 from tests.support.waiting import eventually
 
 CYCLES = int(os.environ.get("PAXOSKV_KILL_CYCLES", "5"))
@@ -312,8 +313,7 @@ async def test_a_store_without_room_is_waited_out(small_disk: Path) -> None:
 @pytest.mark.processes
 async def test_r10_a_copy_of_a_directory_in_use_is_refused() -> None:
     async with acceptor_processes(1, "--keep", "3") as (acceptor,):
-        copy = acceptor.directory.with_name("copy")
-        shutil.copytree(acceptor.directory, copy)
+        copy = copy_in_use(acceptor.directory, acceptor.directory.with_name("copy"))
         with pytest.raises(RuntimeError, match="Address already in use; stop what has it"):
             await start_acceptor(copy)
 

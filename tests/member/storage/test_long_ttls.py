@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from contextlib import closing
 
 import pytest
@@ -15,6 +14,7 @@ from paxoskv.member.acceptor._upkeep import OBSOLETE_INTERVAL
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.disk import Disk
 from tests.member.jobs.steps import commit
+from tests.support.directories import copy_in_use
 
 (IDENTITY,) = new_cluster([Address("127.0.0.1", 1)])
 DAY = 86400
@@ -43,7 +43,7 @@ async def test_thirty_days_end_after_thirty_days_of_weekly_restarts(
                 await trio.sleep(2 * OBSOLETE_INTERVAL)
                 expired.append(host.expiring.has_expired("session"))
             if crashes:  # a copy of the open store lacks all that is only in memory
-                directory = shutil.copytree(directory, tmp_path / str(week))
+                directory = copy_in_use(directory, tmp_path / str(week))
             else:
                 host.stop()
     assert expired == [False] * 5 + [True]

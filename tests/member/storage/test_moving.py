@@ -13,6 +13,7 @@ import trio
 
 from bench.harness.cluster import acceptor_processes, start_acceptor
 from paxoskv import Entry, open_kv
+from tests.support.directories import copy_in_use
 
 
 def size_and_second(file: Path) -> tuple[int, int]:
@@ -34,7 +35,7 @@ async def test_r10_a_second_pass_misses_no_vote(disk: str, tmp_path: Path) -> No
             await trio.sleep(1.02 - time.time() % 1)  # so that the stop comes in the same second
             for file in old.rglob("*"):  # as if a checkpoint had just ended
                 file.touch()
-            shutil.copytree(old, new)
+            copy_in_use(old, new)
             await kv.put("foo", "acknowledged")
         # As if the first pass and the last write had come in the same second.
         # The names and sizes are those of the copy: a checkpoint may have added a table since.
