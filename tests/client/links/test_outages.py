@@ -119,3 +119,4 @@ async def test_the_error_suspects_a_proxy_if_no_member_greets(autojump_clock, si
             with pytest.raises(Unavailable, match="did not greet") as raised:
                 await kv.get("key")
     assert str(raised.value).count("a proxy") == (silent == 3)
+    assert str(raised.value).count("did not greet") == silent

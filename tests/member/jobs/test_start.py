@@ -187,6 +187,25 @@ async def test_the_log_and_the_errors_of_clients_say_what_a_member_waits_for(
         assert logged()[1:] == ["a quorum has confirmed that its directory is no old copy"]
 
 
+async def test_an_error_keeps_the_reason_of_a_member_while_the_client_reconnects(
+    autojump_clock: MockClock,
+) -> None:
+    """The member ends each connection, so a distant client often awaits its next greeting."""
+    errors = []
+    with at_site("far"):
+        async with machines() as cluster, cluster.client(timeout=2) as kv:
+            await kv.get("k")
+            cluster.crash("abc")
+            cluster.start("a")
+            cluster.members["a"].distances["far"] = 0.1
+            for _ in range(100):
+                with pytest.raises(Unavailable) as raised:
+                    await kv.get("k")
+                errors.append(str(raised.value))
+    assert any("did not greet yet" in error for error in errors)
+    assert [error for error in errors if WAITS not in error] == []
+
+
 @pytest.mark.processes
 @needs_openssl
 async def test_r10_a_lone_process_says_what_it_waits_for_and_serves_with_a_second(
