@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 from functools import partial
+from unittest.mock import patch
 
 import trio
 
@@ -98,8 +99,24 @@ def settle(kv):
     until(lambda: is_direct(kv))
 
 
+def unhurried(kv):
+    """During a block, let each write wait until the portal thread is idle.
+
+    A direct write leaves some work to that thread. On a busy machine, the next write may come
+    before the thread has had its turn, and then rightly uses trio.
+    """
+    write = kv._reader.write
+
+    def when_idle(*args):
+        until(lambda: kv._portal.is_idle, 0.0001)
+        return write(*args)
+
+    return patch.object(kv._reader, "write", when_idle)
+
+
 @contextmanager
 def without_trio(kv):
     before = rounds(kv).count
-    yield
+    with unhurried(kv):
+        yield
     assert rounds(kv).count == before
