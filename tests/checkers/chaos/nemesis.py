@@ -123,17 +123,26 @@ class Nemesis:
         await self.heal()
 
     async def go_on(self, is_idle: Callable[[], object]) -> None:
-        """Cause more faults while the clients have done too little, for at most ``PATIENCE``.
+        """Cause more faults while the clients have done too little, for a limited time.
 
         On a busy machine, one replacement of a member may take a whole run. These faults start no
-        process, so they are as short there as anywhere.
+        process, so they are as short there as anywhere. But the handshakes of all clients may then
+        take longer than the time between two broken connections, and no call would ever succeed.
+        So after a while, the faults only hold things up.
         """
+        await self._while(is_idle, PATIENCE / 3, _Glitches(self), _Network(self))
+        await self._while(is_idle, PATIENCE, _Delays(self))
+
+    async def _while(
+        self, condition: Callable[[], object], seconds: float, *makers: _Trouble
+    ) -> None:
+        """Cause faults while a condition holds, for at most so many seconds."""
         self._is_due, self._over = False, trio.Event()
         async with trio.open_nursery() as nursery:
-            for maker in _Glitches(self), _Network(self):
+            for maker in makers:
                 nursery.start_soon(self._trouble, 0.3, maker)
-            with trio.move_on_after(PATIENCE):
-                while is_idle():  # noqa: ASYNC110 - other processes write the history
+            with trio.move_on_after(seconds):
+                while condition():  # noqa: ASYNC110 - other processes write the history
                     await trio.sleep(1)
             self._over.set()
 
@@ -354,6 +363,14 @@ class _Network(_Trouble):
         await self.last()
         for victim in victims:
             victim.proxy.heal()
+
+
+class _Delays(_Network):
+    """Those faults of the network that break no connection."""
+
+    def __init__(self, nemesis: Nemesis) -> None:
+        super().__init__(nemesis)
+        self.faults = [self.hold, self.delay, self.delay]
 
 
 class _Certificates(_Trouble):
