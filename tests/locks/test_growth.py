@@ -25,8 +25,10 @@ def low_limit(monkeypatch):
 
 
 def size_of(root) -> int:
-    """Return the bytes that an object refers to, without those of its client and of tasks."""
-    foreign = Client | trio.lowlevel.Task | type | ModuleType | FunctionType
+    """Return the bytes that an object refers to, without those of its client and of trio."""
+    # Each scope leads to those of all other tasks, in sets whose sizes depend on memory addresses.
+    of_trio = trio.lowlevel.Task | trio.Nursery | trio.CancelScope
+    foreign = Client | of_trio | type | ModuleType | FunctionType
     found, todo = {}, [root]
     while todo:
         each = todo.pop()
