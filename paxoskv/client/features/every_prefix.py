@@ -11,6 +11,9 @@ a key that begins above a range version is evidence, in two cases:
 
 A scan follows each gap in the feeds. If its pages show a range version without such evidence, the
 caller gets an error, and then a tombstone for each purged key that may have had a value.
+
+A scan looks up some keys after their page, and may then find one that begins above a later purge.
+Once delivered, that key would pass for evidence. So the range versions are read again before that.
 """
 
 from __future__ import annotations
@@ -62,11 +65,15 @@ class EveryOfPrefix(EveryVersion):
         self._forgotten: dict[int, tuple[str, str]] = {}
         self._maybe_purged: list[str] = []  # the tracked keys up to the highest range version
         self._may_have_lost = False  # whether those may be purged at a version that is not handled
+        self._may_be_past_purge = False  # whether `_behind` may be later than the range versions
 
     async def _step(self) -> None:
         with naming(f"watch_prefix {self._prefix!r}"):
             if self._loaded is not None:
                 return await self._load(self._loaded)
+            if self._may_be_past_purge:
+                await self._following.read_purged()
+                self._may_be_past_purge = False
             if self._following.purged:
                 return await self._judge_purge(min(self._following.purged))
             if self._following.is_complete:
@@ -100,6 +107,7 @@ class EveryOfPrefix(EveryVersion):
     async def _listen(self) -> None:
         while self._passed:
             self._on_purge(self._passed.pop(), is_handled=True)
+        is_scanning = not self._following.is_complete
         for key, newest in await self._following.step():
             if isinstance(newest, ProtocolError):
                 self._unconfirmed.pop(key, None)
@@ -108,7 +116,7 @@ class EveryOfPrefix(EveryVersion):
             if newest[VERSION] >= self._unconfirmed.get(key, NO_TOP):
                 self._unconfirmed.pop(key, None)
             if newest[VERSION] > self._at.get(key, NO_TOP):
-                self._behind[key] = newest
+                self._behind[key], self._may_be_past_purge = newest, is_scanning
 
     async def _next_run(self, key: str, at: int, read: list[Known]) -> list[Known] | None:
         if at == NO_TOP and (handled := [ver for ver, yes in self._is_handled.items() if yes]):

@@ -26,6 +26,7 @@ from .test_every import (
     expected,
     following,
     puts,
+    step,
     sweeping,
     watch,
 )
@@ -173,6 +174,26 @@ async def test_a_purged_key_gets_its_tombstone_before_any_later_key():
         await trio.sleep(GAP)
         assert await drain(watch(kv, "p/", handled)) == [lost, tombstone, new]
         assert await drain(watch(kv, "p/", [tombstone])) == [lost, new]
+
+
+@pytest.mark.parametrize("pause", [0, GAP])
+@pytest.mark.parametrize("was_used", [False, True])
+async def test_a_key_that_a_scan_looks_up_late_is_no_evidence(pause, was_used):
+    """The page lacks "p/k". While the caller handles "p/a", a second purge precedes the lookup."""
+    async with sweeping() as scene:
+        kv = scene.kv
+        handled = await come_and_go(kv, "p/k")
+        await purge(kv, 1)
+        handled += await puts(kv, [0], "p/a")
+        changes = watch(kv, "p/", handled)
+        assert await kv.put("p/a", 1) == await step(changes)
+        gone = await come_and_go(kv, "p/short", *["p/k"] * was_used)
+        lost = await purge(kv, 1 + was_used)
+        await trio.sleep(pause)
+        new = await kv.put("p/k", "new")
+        seen = await drain(changes)
+    before = seen[: seen.index(new)]  # a caller that has saved `new` is never told of the purge
+    assert lost in before or all(each in before for each in gone)
 
 
 async def test_a_consumer_may_save_the_entry_of_the_error_about_its_prefix():

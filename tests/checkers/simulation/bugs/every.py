@@ -8,6 +8,7 @@ from paxoskv.client.features.every_prefix import EveryOfPrefix
 from paxoskv.client.features.following import AllKeysWatch
 from paxoskv.member.acceptor import _recent
 from paxoskv.paxos.operation import VERSION
+from paxoskv.paxos.scanner import Scanner
 from tests.checkers.linearizability.changes import REPEATS, SKIPS
 from tests.checkers.simulation import clients, consumers
 from tests.checkers.simulation.consumers import NO_CHANGE
@@ -67,14 +68,9 @@ def the_tombstone_of_a_purge_is_always_passed(right):
     return lambda self, key, ver, read: True
 
 
-@bug(AllKeysWatch, "_read_page", TO_THE_END, SKIPS)
+@bug(Scanner, "purged", TO_THE_END, SKIPS)
 def a_scan_after_a_gap_ignores_range_versions(right):
-    async def broken(self, after):
-        page = await right(self, after)
-        self.purged.clear()
-        return page
-
-    return broken
+    return frozenset()
 
 
 @bug(EveryOfPrefix, "_on_purge", TO_THE_END, SKIPS)
