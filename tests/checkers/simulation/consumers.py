@@ -190,11 +190,14 @@ class Consumer(Watcher):
 
     def _purge_began(self, ver: int) -> int:
         """Return when the first step at a range version was decided. One error covers all steps."""
-        return min(
+        observed = [
             each.order
             for (_, at), each in self._observer.chosen.items()
             if at == ver and each.proposal == PURGED
-        )
+        ]
+        # The observer hears of a purge only with a key. A page shows its range version earlier.
+        errors = [each for each in self._told if each.is_error and each.key == self._name]
+        return min(observed + [each.time - 1 for each in errors if each.ver == ver])
 
     def _is_watched(self, key: str) -> bool:
         matches = key.startswith(self._name) if self._is_prefix else key == self._name

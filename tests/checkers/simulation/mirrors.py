@@ -34,8 +34,10 @@ class MirrorWatcher(Watcher):
         self._mirror, self._context = None, copy_context()  # which selects the clock of its host
         while self._mirror is None:
             began = next(self._observer.order)
+            # On a slow network, a short timeout never suffices for a page with an unfinished write.
+            view = kv.with_timeout(max(self._timeout, MAX_AGE)) if self._calm else kv
             with suppress(Unavailable):
-                async with kv.mirror("") as self._mirror:
+                async with view.mirror("") as self._mirror:
                     self.violations += self._missing(self._mirror, began)
                     await self._follow_mirror(self._mirror)
         self.violations.append(f"the mirror of {self._host} has not outlasted an outage")

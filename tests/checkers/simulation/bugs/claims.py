@@ -74,7 +74,7 @@ def a_retry_delay_is_too_short(right):
 
 @bug(selection, "_outdated_placeholder", CLAIMS, EARLY)
 def a_delay_is_ended_without_a_new_version(right):
-    return lambda lock, job: right(lock, replace(job, ver=job.ver + 1))
+    return lambda lock, ver: right(lock, ver + 1)
 
 
 @bug(selection, "_outdated_placeholder", CLAIMS, STUCK)
