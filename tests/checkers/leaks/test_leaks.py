@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 from contextlib import nullcontext, suppress
@@ -48,12 +49,23 @@ def members(monkeypatch):
         yield members
 
 
+async def fill_the_pool_of_workers(api, kv, uses):
+    """An asyncio client keeps a worker task for each of the most calls that were ever open at once.
+
+    A caller that cancels its calls runs ahead of the portal thread, by up to a batch. On a busy
+    machine, it would set a new record in batch after batch, which would look like a leak.
+    """
+    if api is APIS["aio"]:
+        await asyncio.gather(*(kv.get("k") for _ in range(2 * uses)))
+
+
 def check(api, members, uses, repeat, around=nullcontext):
     """Call ``repeat(use, kv, index)`` for each use, in its own namespace, and fail if any leaks."""
 
     async def main():
         async with using(api.open_kv(members.addresses, timeout=60)) as kv:
             await result(kv.get("k"))
+            await fill_the_pool_of_workers(api, kv, uses)
             with around():
                 for name, use in USES.items():
                     view = kv.namespaced(f"{name}/")
