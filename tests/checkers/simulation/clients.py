@@ -345,7 +345,9 @@ class Clients:
     def _is_far(self) -> bool:
         network = self._network
         is_uneven = bool(network.distances or network.regions or self._races)
-        return network.fair.latency >= FAR or is_uneven
+        # A write whose version is dropped asks every member for the winner, also a slow one.
+        has_slow_member = len({each.disk.usual_sync_time for each in self._cluster.members}) > 1
+        return network.fair.latency >= FAR or is_uneven or has_slow_member
 
     @property
     def has_starved(self) -> bool:
