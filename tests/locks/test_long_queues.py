@@ -1,4 +1,4 @@
-"""A long queue for write turns does not end the wait for a lock, but an outage does."""
+"""Neither a long queue for write turns nor a duel ends the wait for a lock, but an outage does."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import trio
 
 from paxoskv import LockTimeout, Unavailable
 from paxoskv.client.rounds.driver import Rounds
+from paxoskv.limits import DEFAULT_TIMEOUT
 from paxoskv.locks._lock import LockAgent
 from paxoskv.wire.messages import PASS, TURN, Turn
 from tests.client.steps import coordinator_of, warm
@@ -16,6 +17,8 @@ from tests.client.turns.distant import clients
 from tests.support.network import network
 
 TIMEOUT = 0.3
+
+BLOCKS = {"lock": lambda kv: kv.lock("foo"), "semaphore": lambda kv: kv.semaphore("foo", 2)}
 
 
 @asynccontextmanager
@@ -59,6 +62,20 @@ async def test_an_outage_ends_the_wait_within_two_timeouts(
         assert moment < trio.current_time() - began <= moment + 2 * TIMEOUT
 
 
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_silent_members_are_an_outage_although_the_key_is_contended(autojump_clock, is_new):
+    async with network() as members, clients(members, [0.01]) as (kv,):
+        if not is_new:
+            await warm(kv)
+        await trio.sleep(1)  # the members have greeted
+        kv._client.mark_contended("foo")
+        for member in members:
+            member.freeze()
+        with pytest.raises(Unavailable):
+            async with kv.lock("foo", wait=0):
+                pass
+
+
 async def test_a_waiter_whose_timeout_is_too_short_for_a_write_is_told(autojump_clock):
     async with behind_a_long_turn(distance=0.1) as (kv, _):
         with pytest.raises(Unavailable), trio.fail_after(1):
@@ -66,17 +83,45 @@ async def test_a_waiter_whose_timeout_is_too_short_for_a_write_is_told(autojump_
                 pass
 
 
+@pytest.mark.parametrize("timeout", [DEFAULT_TIMEOUT, 3])
+@pytest.mark.parametrize(
+    ("kind", "contended"), [("lock", "foo"), ("semaphore", "foo/0"), ("semaphore", "foo/1")]
+)
+async def test_a_waiter_that_pauses_in_a_duel_until_the_timeout_sees_no_outage(
+    autojump_clock, monkeypatch, kind, contended, timeout
+):
+    """It sends nothing during its backoff. A semaphore's waiter already duels in its first read."""
+    perform = Rounds.perform
+
+    async def lose_the_first_duel(self, call):
+        if call.key != contended or trio.current_time() >= began + DEFAULT_TIMEOUT:
+            return await perform(self, call)
+        for _ in range(10):
+            kv._client.mark_contended(contended)
+            await trio.sleep(DEFAULT_TIMEOUT / 10 + 0.001)
+        raise Unavailable("other proposers kept overtaking it")
+
+    async with network() as members, clients(members, [0.1], timeout=DEFAULT_TIMEOUT) as (kv,):
+        await warm(kv)
+        monkeypatch.setattr(Rounds, "perform", lose_the_first_duel)
+        began = trio.current_time()
+        async with BLOCKS[kind](kv.with_timeout(timeout)):
+            assert trio.current_time() > began + DEFAULT_TIMEOUT
+
+
+@pytest.mark.parametrize("kind", BLOCKS)
 async def test_a_waiter_that_has_turns_but_gets_no_version_decided_is_told(
-    autojump_clock, monkeypatch
+    autojump_clock, monkeypatch, kind
 ):
     async def undecided(self, call):
+        kv._client.mark_contended(call.key)
         await trio.sleep(0.01)
         raise Unavailable("other proposers kept overtaking it")
 
     async with behind_a_long_turn() as (kv, _):
         monkeypatch.setattr(Rounds, "perform", undecided)
         with pytest.raises(Unavailable, match="overtaking"), trio.fail_after(3):
-            async with kv.lock("foo"):
+            async with BLOCKS[kind](kv):
                 pass
 
 

@@ -37,9 +37,9 @@ def a_restart_makes_up_for_lost_running_time(right):
     return broken
 
 
-@bug(Permits, "key", APPLICATIONS, "too many holders")
-def permits_are_not_shared(_):
-    return lambda self, number: f"{self.name}/{number}.{id(self)}"
+@bug(Permits, "keys", APPLICATIONS, "too many holders")
+def permits_are_not_shared(right):
+    return lambda self: [f"{key}.{id(self)}" for key in right(self)]
 
 
 @bug(Keeper, "_wait_until_written", APPLICATIONS, "after a set")
