@@ -109,11 +109,10 @@ async def test_another_loop_may_end_before_its_call(paxoskv_cluster: sync.LocalC
         assert await kv.get("a") is None
 
 
-def test_a_refused_call_lets_other_tasks_run(paxoskv_cluster: sync.LocalCluster) -> None:
+def test_a_refused_call_lets_other_tasks_run() -> None:
     async def test() -> None:
-        async with open_kv(paxoskv_cluster.addresses) as kv:
+        async with open_kv(cluster.addresses) as kv:
             await kv.get("k")
-            kv._inner._whole.rounds.links_changed = lambda: None
             kv._inner._whole.lifetime.refusal = WrongCluster("as if the members had been replaced")
             for call in CALLS.values():
                 other = asyncio.create_task(asyncio.sleep(0))
@@ -122,4 +121,6 @@ def test_a_refused_call_lets_other_tasks_run(paxoskv_cluster: sync.LocalCluster)
                 assert inspect.getcoroutinestate(other.get_coro()) != inspect.CORO_CREATED
                 await other
 
-    asyncio.run(test())
+    # Of three members, the last could greet the client after the `get`, and so end the refusal.
+    with sync.open_local_cluster(1) as cluster:
+        asyncio.run(test())
