@@ -133,6 +133,21 @@ async def test_calls_that_are_too_short_for_a_probe_get_past_a_frozen_coordinato
                 pass
 
 
+@pytest.mark.parametrize("is_frozen", [True, False], ids=["frozen", "healthy"])
+async def test_short_calls_that_keep_no_place_skip_only_a_silent_coordinator(
+    autojump_clock, is_frozen
+):
+    async with blocked() as (kv, coordinator, _):
+        if is_frozen:
+            coordinator.freeze()
+        written = []
+        for _ in range(3):
+            written.append(await timing_out(WRITES["put"], kv, 4 * ROUND_TRIP))
+            await trio.sleep(2 * TURN_TIME)
+        assert any(written) == is_frozen
+        assert is_frozen or all(frame.requests for frame in coordinator.frames)  # no probes
+
+
 async def test_a_client_that_closes_gives_up_the_turn_that_it_has_kept(autojump_clock):
     async with network() as members:
         coordinator = coordinator_of(members, "foo")
